@@ -9,7 +9,7 @@
 # Both images add the binary to the base, and the first also adds the documentation. They run as
 # non-root. With `--build-arg RUN_AS=0:0`, they run as root, as etcd's image does. A release uses the
 # second form, on a base with only BusyBox and the documentation (deploy/packages/build.py). See
-# docs/deploying/install.md.
+# docs/operating/install.md.
 
 # The build image and the runtime image must have matching C library versions. `.ci/pin-images`
 # records their digests.

@@ -1,5 +1,5 @@
 # Builds and checks the packages of a tag, attests them, and attaches them to a draft release.
-# See docs/publishing.md.
+# See deploy/packages/README.md#publish-a-release.
 name: Release
 on:
   push:

@@ -93,7 +93,7 @@ def run(*command, **options):
 def require(*programs):
     missing = [program for program in programs if not shutil.which(program)]
     if missing:
-        sys.exit(f"Error: install {', '.join(missing)}; see docs/internals/releases.md")
+        sys.exit(f"Error: install {', '.join(missing)}; see deploy/packages/README.md")
 
 
 def say(text):

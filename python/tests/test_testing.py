@@ -261,7 +261,7 @@ def test_waiting_messages_are_not_taken_for_the_job():
 
 
 def test_the_guide_quotes_the_example():
-    guide = (PROJECT.parent / "docs/using/python-service.md").read_text()
+    guide = (PROJECT.parent / "docs/using/python.md").read_text()
     example = "".join(file.read_text() for file in PROJECT.glob("examples/service/*.py"))
 
     blocks = re.findall(r"(?<!-->\n)```python\n(.*?)```", guide, re.DOTALL)

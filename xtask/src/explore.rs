@@ -10,7 +10,7 @@ use crate::mutants::patch::{self, Mutant};
 use crate::print;
 
 /// The document whose table lists the bound that finds each mutant.
-const DOCUMENT: &str = "docs/testing/exhaustive-check.md";
+const DOCUMENT: &str = "testing/explore/README.md";
 
 /// Runs the command with its arguments. The check itself prints the help text.
 pub(crate) fn run(root: &Path, arguments: &[&str]) -> anyhow::Result<()> {

@@ -11,7 +11,7 @@ use crate::print;
 pub(crate) const USAGE: &str = "\
 Usage: cargo xtask fuzz [TARGET]... [--seconds N] [--save] [-- LIBFUZZER_FLAG...]
 
-Runs the targets one after the other, or all of them if none is named (docs/testing/fuzzing.md).
+Runs the targets one after the other, or all of them if none is named (testing/fuzz/README.md).
 
   --seconds N  the time for each target; 0 skips the search [default: 60]
   --save       minimises the inputs found so far, and saves them in testing/fuzz/corpus

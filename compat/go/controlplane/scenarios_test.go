@@ -3,7 +3,7 @@
 // Package controlplane runs Kubernetes on kubeadm's own manifests and certificates.
 //
 // Each test builds a control plane, and each of its subtests is one scenario.
-// The scenarios follow docs/deploying/kubernetes.md.
+// The scenarios follow docs/operating/from-etcd.md#kubernetes.
 package controlplane
 
 import (

@@ -104,7 +104,7 @@ impl Problem {
             Self::Newer => format!(
                 "Another archive at the --backup-url may have newer data, which this cluster \
                  lacks. Keep that archive, which the log of {member} names, and see \
-                 docs/recovering/restore.md#if-the-backup-has-newer-data."
+                 docs/operating/backup.md#if-the-backup-has-newer-data."
             ),
             Self::Pending => format!("{member} has not completed its first upload yet."),
             Self::Gap => format!(

@@ -1,5 +1,5 @@
 //! Backups: all keys of a cluster with their history, and all topics, as one file
-//! (`docs/reference/backups.md`).
+//! (`docs/reference/data.md`).
 //!
 //! [`write()`] creates a backup, and [`Backup::load`] reads and verifies one. [`Restore`]
 //! turns a backup into a data directory for a new cluster. [`data_dir`] has the layout of that

@@ -291,7 +291,7 @@ impl Client {
     }
 
     /// Adds a member with these peer URLs. If `is_learner` is set, the member remains a learner.
-    /// Otherwise it becomes a voter as docs/reference/etcd-api.md describes.
+    /// Otherwise it becomes a voter as docs/reference/etcd.md describes.
     ///
     /// # Errors
     ///

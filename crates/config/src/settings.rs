@@ -21,9 +21,9 @@ use crate::help::{self, ShowDefault};
 use crate::{duration, units};
 
 /// The headings in the help.
-const TLS: &str = "TLS (docs/operating/tls.md)";
-const BACKUP: &str = "Continuous backup (docs/operating/continuous-backup.md)";
-const USERS: &str = "Users (docs/operating/users.md)";
+const TLS: &str = "TLS (docs/operating/security.md)";
+const BACKUP: &str = "Continuous backup (docs/operating/backup.md#continuous-backup)";
+const USERS: &str = "Users (docs/operating/security.md#users)";
 
 /// The values of `--initial-cluster-state`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, ValueEnum)]

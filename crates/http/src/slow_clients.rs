@@ -64,7 +64,7 @@ const fn limit(holder: Holder, contention: Contention, measure: Measure, seconds
 /// The time for which a request that keeps its minimum rate cannot be displaced.
 pub(crate) const REQUEST_TURN: Duration = Duration::from_secs(10);
 
-/// The limits on the calls of slow clients. `docs/reference/etcd-api.md` describes them for users.
+/// The limits on the calls of slow clients. `docs/reference/etcd.md` describes them for users.
 const LIMITS: [Limit; 10] = [
     limit(Holder::Request, Contention::CallWaits, Measure::Lag, 5),
     // Progress does not restart this time, so it limits the whole duration.

@@ -56,7 +56,7 @@ pub struct NodeSettings {
     /// member with that spelling, the member joins it, and then uses these URLs.
     pub url_aliases: Vec<String>,
     /// If true, this member continues as the only member, with the data it has (see
-    /// docs/recovering/lost-majority.md). For repeated starts, see docs/reference/start.md.
+    /// docs/recovering/repair.md#lost-majority). For repeated starts, see docs/internals/start.md.
     pub force_new_cluster: bool,
     /// If true, `force_new_cluster` also applies if a reachable member has a newer log.
     pub accept_data_loss: bool,

@@ -1416,7 +1416,7 @@ pub mod inspect_client {
     )]
     use tonic::codegen::*;
     use tonic::codegen::http::Uri;
-    /// Each call covers only the keys that its caller may read (docs/operating/usage.md).
+    /// Each call covers only the keys that its caller may read (docs/operating/sizing.md#usage).
     #[derive(Debug, Clone)]
     pub struct InspectClient<T> {
         inner: tonic::client::Grpc<T>,

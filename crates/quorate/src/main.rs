@@ -49,7 +49,7 @@ Examples:
   quorate status --watch             show the members, terms and logs in a live display
   quorate serve --help               run one member of a multi-host cluster
 
-Help texts and errors refer to pages such as docs/recovering/no-leader.md. The Debian package and
+Help texts and errors refer to pages such as docs/recovering/errors.md. The Debian package and
 the image have them in /usr/share/doc/quorate, and a release archive in share/doc/quorate."
 )]
 struct Arguments {

@@ -25,7 +25,7 @@ use crate::{
 /// accept an append.
 ///
 /// `Hash` covers the whole state, except for the random generator and two counters. The exhaustive
-/// check uses it to recognize equal states (`docs/testing/exhaustive-check.md`).
+/// check uses it to recognize equal states (`testing/explore/README.md`).
 ///
 /// More methods are in:
 /// - `step.rs`: input handling, term rules and message validation

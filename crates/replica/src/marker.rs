@@ -1,5 +1,5 @@
 //! The small files in which a member remembers a fact for its next start.
-//! `docs/reference/start.md` lists them.
+//! `docs/internals/start.md` lists them.
 
 use std::io;
 

@@ -1,4 +1,4 @@
-//! The replicated `NOSPACE` alarms (`docs/reference/quota.md`).
+//! The replicated `NOSPACE` alarms (`docs/reference/limits.md#quota`).
 //!
 //! **Invariant:** each member computes the quota by itself, but apply rejects new data only because
 //! of an alarm. Members with different limits therefore agree on the result of every entry. For the

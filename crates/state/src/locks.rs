@@ -1,5 +1,5 @@
 //! The decisions of the Lock and Election services, which use the keys of etcd's client-side
-//! recipes (`docs/using/locks.md`).
+//! recipes (`docs/using/keys.md#locks`).
 //!
 //! Each contender *claims* the lock by putting the key `NAME/LEASE`. The oldest key holds the lock.
 //! A waiter watches only its own key and one older claim, so a release wakes at most one waiter of

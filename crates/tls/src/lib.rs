@@ -1,5 +1,5 @@
-//! TLS for members and clients, with files that reload. `docs/reference/tls.md` describes the
-//! behaviour.
+//! TLS for members and clients, with files that reload.
+//! `docs/reference/configuration.md#certificates` describes the behaviour.
 //!
 //! A [`TlsConfig`] names the files, and has the meaning of etcd's flags. [`Tls`] loads them,
 //! follows their changes, and performs handshakes. `pki` creates certificates.

@@ -1,4 +1,4 @@
-# Most names are those of Bitnami's etcd chart. docs/deploying/helm.md is the guide.
+# Most names are those of Bitnami's etcd chart. docs/operating/helm.md is the guide.
 
 # The number of members: 1, 3 or 5. Change it with `helm upgrade`, never with `kubectl scale`.
 replicaCount: 3
@@ -197,7 +197,7 @@ metrics:
   prometheusRule:
     enabled: false
     # The address of a copy of quorate's repository, with a final slash. It turns each rule's
-    # runbook_url, such as docs/recovering/no-leader.md, into a link.
+    # runbook_url, such as docs/recovering/troubleshooting.md#no-leader, into a link.
     runbookUrlPrefix: ""
     additionalLabels: {}
   # A ConfigMap with files/dashboard.json, for Grafana's sidecar.

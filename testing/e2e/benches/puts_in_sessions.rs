@@ -1,5 +1,5 @@
-//! Measures the end-to-end cost of sessions (docs/using/sessions.md) for puts to three local
-//! members.
+//! Measures the end-to-end cost of sessions (docs/using/guarantees.md#safe-retries) for puts to
+//! three local members.
 //!
 //!     cargo bench -p quorate-e2e --bench puts_in_sessions
 //!

@@ -8,7 +8,7 @@
 struct Guide;
 
 #[cfg(doctest)]
-#[doc = include_str!("../../../docs/using/embedding-disk.md")]
+#[doc = include_str!("../../../docs/using/embedding-production.md")]
 struct DiskGuide;
 
 #[cfg(doctest)]

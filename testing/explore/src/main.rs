@@ -1,5 +1,5 @@
 //! An exhaustive check of the Raft core within small bounds. See
-//! `docs/testing/exhaustive-check.md`.
+//! `testing/explore/README.md`.
 
 mod bounds;
 mod clock;
@@ -32,7 +32,7 @@ Explores all runs of three Raft cores within each bound, or within all bounds. S
 violation and prints a run that shows it.
 
 With --mutants, plants each bug in a copy of the sources, and fails unless a bound finds it. The
-default is every bug that docs/testing/exhaustive-check.md lists as found, with its bound.
+default is every bug that testing/explore/README.md lists as found, with its bound.
 
 Examples:
   cargo xtask explore elections lease

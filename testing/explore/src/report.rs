@@ -26,7 +26,7 @@ pub(crate) fn failure(failure: &Failure) -> String {
         Failure::Violation(reason, run) => format!("VIOLATED {reason}\n{}", steps(run)),
         Failure::Unconfirmed(reason) => format!(
             "UNCONFIRMED {reason}; no real run was found; see Merging in \
-             docs/testing/exhaustive-check.md"
+             testing/explore/README.md"
         ),
         Failure::NotReached(situations) => {
             format!("NOT REACHED {situations:?}; the core is stuck, or the bound is too small")

@@ -1,5 +1,5 @@
 //! Injects faults into a cluster of real processes under load, and checks what the clients saw
-//! (`docs/testing/fault-tests.md`).
+//! (`testing/faults/README.md`).
 //!
 //! The program runs everything on the main thread, because the kernel kills a child when the thread
 //! that started it ends.
@@ -44,7 +44,7 @@ Exit status: 0 passed, 1 failed, 2 could not run, 130 interrupted.";
 
 /// Injects faults into real members under load. Checks the history for linearizability, and the
 /// watches for gaps. Checks that clients leave a member with a faulty disk
-/// (docs/testing/fault-tests.md).
+/// (testing/faults/README.md).
 #[derive(Debug, Parser)]
 #[command(bin_name = "cargo xtask faults", after_help = EXAMPLES)]
 #[command(args_conflicts_with_subcommands = true)]
@@ -130,7 +130,7 @@ struct Options {
 #[derive(Debug, Subcommand)]
 enum Command {
     /// Injects the faults of hosts and networks, with TLS, users and a backup. Prints the share of
-    /// successful requests, also for etcd (docs/testing/fault-tests.md)
+    /// successful requests, also for etcd (testing/faults/README.md)
     Hosts(hosts::Options),
 }
 

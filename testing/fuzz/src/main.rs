@@ -1,4 +1,4 @@
-//! The fuzz targets, as one program (`docs/testing/fuzzing.md`). `cargo xtask fuzz` builds and runs
+//! The fuzz targets, as one program (`testing/fuzz/README.md`). `cargo xtask fuzz` builds and runs
 //! it.
 //!
 //! A target reports a fault by a panic. The [`allocator`] limits its memory.

@@ -1,4 +1,4 @@
-//! Volumes that impair their member (`docs/reference/quota.md`).
+//! Volumes that impair their member (`docs/reference/limits.md#quota`).
 
 use quorate_harness::clients::http::Request;
 use quorate_harness::wait_for;

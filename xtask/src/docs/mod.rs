@@ -11,17 +11,14 @@ use anyhow::Context;
 
 use crate::tidy::Tree;
 
-/// The table of contents for users, on a code host and in the site.
+/// The table of contents, on a code host and in the site.
 pub(crate) const CONTENTS: &str = "docs/README.md";
-/// The table of contents for contributors. It is in the same folder, and [`CONTENTS`] lists it.
-pub(crate) const CONTRIBUTORS: &str = "docs/contributors.md";
 /// The first page of the site.
 pub(crate) const HOME: &str = "README.md";
 
-/// Returns the pages of both tables of contents, with those for users first.
+/// Returns the pages that the table of contents lists.
 pub(crate) fn chapters(tree: &Tree) -> Vec<markdown::Chapter> {
-    let tables = [CONTENTS, CONTRIBUTORS].into_iter().filter_map(|path| tree.text(path));
-    tables.flat_map(markdown::chapters).collect()
+    markdown::chapters(tree.text(CONTENTS).unwrap_or_default())
 }
 
 /// Removes `folder` with its content, and creates it again.

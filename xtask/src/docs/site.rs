@@ -124,17 +124,6 @@ mod tests {
     }
 
     #[test]
-    fn the_pages_for_contributors_come_last() {
-        let tree = Tree::sample([
-            (crate::docs::CONTRIBUTORS, "## Code\n| | |\n|-|-|\n| [B](b.md) | |\n"),
-            (CONTENTS, "## Use\n| | |\n|-|-|\n| [A](a.md) | |\n"),
-        ]);
-        let summary = "[Introduction](README.md)\n[Contents](docs/README.md)\n\n\
-                       # Use\n\n- [A](docs/a.md)\n\n# Code\n\n- [B](docs/b.md)\n";
-        assert_eq!(sources(&tree)["SUMMARY.md"], text(summary));
-    }
-
-    #[test]
     fn links_to_other_files_lead_to_copies() {
         let page = "[../.ci/run](../.ci/run) [![](a.png)](../src/) [x](../README.md#x) [r]\n\n\
                     [r]: ../src/a.rs#L1\n";

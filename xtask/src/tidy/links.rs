@@ -4,7 +4,10 @@ use std::collections::BTreeSet;
 
 use super::Finding;
 use super::tree::Tree;
-use crate::docs::{self, CONTENTS, CONTRIBUTORS, HOME, markdown};
+use crate::docs::{self, CONTENTS, HOME, markdown};
+
+/// The folders whose texts reach users.
+const SHIPPED: [&str; 3] = ["crates/", "deploy/", "python/src/"];
 
 /// Finds relative links to missing files or headings. Ignores external links.
 pub(super) fn broken(tree: &Tree) -> Vec<Finding> {
@@ -31,24 +34,38 @@ fn lacks_anchor(tree: &Tree, path: &str, anchor: &str) -> bool {
         && !markdown::anchors(tree.text(path).unwrap_or_default()).contains(anchor)
 }
 
-/// Finds the paths of missing pages in the product's code, where errors and help texts name them.
+/// Finds missing pages and headings in what we ship, where errors, help texts and alerts name them.
 pub(super) fn missing_in_code(tree: &Tree) -> Vec<Finding> {
-    let is_code = |file: &str| file.starts_with("crates/") && !file.ends_with(".md");
-    let is_delimiter = |symbol: char| !symbol.is_ascii_alphanumeric() && !"/-.".contains(symbol);
+    let is_shipped = |file: &str| SHIPPED.iter().any(|folder| file.starts_with(folder));
+    let is_delimiter = |symbol: char| !symbol.is_ascii_alphanumeric() && !"/-.#".contains(symbol);
 
     let mut findings = Vec::new();
-    for (file, text) in tree.files().filter(|(file, _)| is_code(file)) {
+    for (file, text) in tree.files().filter(|(file, _)| is_shipped(file) && !file.ends_with(".md"))
+    {
         for (index, line) in text.lines().enumerate().filter(|(_, line)| line.contains("docs/")) {
             // A path may end a sentence.
-            for word in line.split(is_delimiter).map(|word| word.trim_end_matches('.')) {
-                if word.starts_with("docs/") && word.ends_with(".md") && !tree.has(word) {
-                    let cause = format!("the page {word} does not exist");
-                    findings.push(Finding::new(file, index + 1, cause, "name its present path"));
-                }
+            let words = line.split(is_delimiter).map(|word| word.trim_end_matches('.'));
+            for cause in words.filter_map(|word| missing_part(tree, word)) {
+                findings.push(Finding::new(file, index + 1, cause, "name its present path"));
             }
         }
     }
     findings
+}
+
+/// If `word` has the form `docs/PAGE.md#HEADING`, describes the part of it that does not exist.
+fn missing_part(tree: &Tree, word: &str) -> Option<String> {
+    let (page, anchor) = word.split_once('#').unwrap_or((word, ""));
+    if !page.starts_with("docs/") || !page.ends_with(".md") {
+        return None;
+    }
+
+    if !tree.has(page) {
+        return Some(format!("the page {page} does not exist"));
+    }
+
+    let is_missing = !anchor.is_empty() && lacks_anchor(tree, page, anchor);
+    is_missing.then(|| format!("the page {page} has no heading #{anchor}"))
 }
 
 /// Finds the pages that the site would lack: those in `docs/`, and those that the site links to.
@@ -66,7 +83,7 @@ pub(super) fn unlisted(tree: &Tree) -> Vec<Finding> {
     for (page, _) in tree.ending(".md") {
         if (page.starts_with("docs/") || linked.contains(page)) && !listed.contains(page) {
             let cause = "the page is missing from the table of contents";
-            let fix = format!("add a row to {CONTENTS} or {CONTRIBUTORS}");
+            let fix = format!("add a row to {CONTENTS}");
             findings.push(Finding::new(page, 0, cause, fix));
         }
     }
@@ -112,6 +129,19 @@ mod tests {
         let found: Vec<_> = missing_in_code(&tree).iter().map(Finding::to_string).collect();
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].starts_with("crates/c/src/lib.rs:2: the page docs/gone.md"), "{found:?}");
+    }
+
+    #[test]
+    fn an_alert_must_name_an_existing_heading() {
+        let rules = "runbook_url: docs/a.md#no-leader\nrunbook_url: docs/a.md#full-disk\n";
+        let tree = Tree::sample([("docs/a.md", "## No leader\n"), ("deploy/alerts.yaml", rules)]);
+
+        let found: Vec<_> = missing_in_code(&tree).iter().map(Finding::to_string).collect();
+        assert_eq!(found.len(), 1, "{found:?}");
+        assert!(
+            found[0].starts_with("deploy/alerts.yaml:2: the page docs/a.md has no"),
+            "{found:?}"
+        );
     }
 
     #[test]

@@ -33,7 +33,7 @@ const RECOVER: &str = "Start etcd once more, write any key, and stop it with SIG
 
 /// The advice if the directory cannot be imported at all.
 const MIGRATE: &str = "Run 'etcdctl snapshot save FILE' against etcd, then 'quorate snapshot \
-                       restore FILE' for each member (docs/deploying/migration.md)";
+                       restore FILE' for each member (docs/operating/from-etcd.md)";
 
 /// The reason why etcd's data directory is not imported. etcd can still use it.
 #[derive(Debug, thiserror::Error)]

@@ -1,5 +1,5 @@
 //! etcd's snapshot files and data directories, and the hash of their keys
-//! (`docs/reference/backups.md`).
+//! (`docs/reference/data.md`).
 //!
 //! A snapshot is a bbolt database, followed by its SHA-256. `bolt` handles the pages, and the
 //! other modules handle the content of the buckets.

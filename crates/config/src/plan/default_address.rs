@@ -48,7 +48,7 @@ impl DefaultAddress<'_> {
             format!("anyone who reaches the default address {url} could read and change all data"),
             "set a password in QUORATE_ROOT_PASSWORD, or require client certificates with \
              QUORATE_CERTS, or allow that with ALLOW_NONE_AUTHENTICATION=yes \
-             (docs/deploying/containers.md)",
+             (docs/operating/install.md#containers)",
         ))
     }
 }

@@ -78,7 +78,7 @@ const COMMANDS: &[Habit] = &[
           "members return unused memory by themselves; see also 'quorate compact'"),
     habit(&["", "endpoint"], "check hashkv", "use 'quorate doctor'"),
     habit(PROGRAM, "mirror make-mirror",
-          "use 'etcdctl make-mirror'; see docs/deploying/migration.md"),
+          "use 'etcdctl make-mirror'; see docs/operating/from-etcd.md"),
     habit(PROGRAM, "backup",
           "use 'quorate snapshot save FILE', or 'quorate serve --backup-url URL'"),
     habit(PROGRAM, "restore",

@@ -22,7 +22,7 @@ const NO_SPACE_HINT: &str = "if a quota is exceeded, delete keys and run 'quorat
     remove them; 'quorate doctor' shows what is short, and 'quorate du' shows the keys and topics \
     that use the quota";
 
-pub(super) const LOST_VALUES_HINT: &str = "see docs/recovering/damaged-files.md";
+pub(super) const LOST_VALUES_HINT: &str = "see docs/recovering/repair.md#damaged-files";
 
 const PERMISSION_HINT: &str = "check the user's roles with 'quorate user get NAME --detail'";
 const TOKEN_HINT: &str = "use --user, or a new token";
@@ -286,7 +286,7 @@ fn hint(error: &Error) -> Option<&'static str> {
         Error::OutcomeUnknown { .. } if error.kind() == Some(ErrorKind::ReplyLost) => None,
         Error::OutcomeUnknown { .. } => Some(
             "it can still take effect later, so repeat it only if running it twice is safe \
-             (docs/using/sessions.md)",
+             (docs/using/guarantees.md#safe-retries)",
         ),
         Error::NoAnswer { .. } if error.kind() == Some(ErrorKind::UnreadableValue) => {
             Some(LOST_VALUES_HINT)

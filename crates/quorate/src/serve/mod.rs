@@ -29,7 +29,7 @@ Examples:
   A single-member cluster, with its data in ./default.quorate:
     quorate serve
 
-  The same with mutual TLS, from a folder of 'quorate certs' (docs/operating/tls.md):
+  The same with mutual TLS, from a folder of 'quorate certs' (docs/operating/security.md):
     quorate serve --name n1 --certs certs/n1
 
   The first of three members (run the same with n2 and n3, each on its own host):
@@ -48,10 +48,10 @@ Examples:
   After the permanent loss of all other members; keeps this member's data:
     quorate serve --name n1 --data-dir /var/lib/quorate/data … --force-new-cluster
 
-  With a cluster file that all hosts share (docs/operating/configuration.md):
+  With a cluster file that all hosts share (docs/reference/configuration.md):
     quorate serve --config cluster.toml --member n1
 
-  In place of etcd, with its flags, ETCD_* variables or YAML file (docs/reference/etcd-settings.md):
+  In place of etcd, with its flags, ETCD_* variables or YAML file (docs/reference/etcd.md#settings):
     quorate --config-file etcd.conf.yml
 
 Exit status: 0 after a shutdown by signal or a removal from the cluster, 1 if the member fails or

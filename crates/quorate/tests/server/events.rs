@@ -1,4 +1,4 @@
-//! The verdict, the events and the figures (`docs/operating/health.md`).
+//! The verdict, the events and the figures (`docs/operating/monitoring.md`).
 
 use quorate_client::{PutOptions, RangeOptions};
 use quorate_harness::clients::caller::Caller;

@@ -4,7 +4,7 @@
 //! missing answer, the function returns the [`Question`]. The caller obtains that answer, and calls
 //! again. It also calls again after a restore, an import or a wait.
 //!
-//! `docs/reference/start.md` has one row for each rule. A *founder* is one of the initial members,
+//! `docs/internals/start.md` has one row for each rule. A *founder* is one of the initial members,
 //! which *found* (bootstrap) a cluster together.
 //!
 //! **Invariants**
@@ -108,7 +108,7 @@ pub enum Refusal {
 /// The rule that applies to a start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Rule {
-    /// The number of its row in `docs/reference/start.md`.
+    /// The number of its row in `docs/internals/start.md`.
     pub number: u8,
     /// The action that the rule prescribes.
     pub action: Action,

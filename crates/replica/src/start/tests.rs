@@ -315,7 +315,7 @@ fn the_reference_has_one_row_for_each_rule() {
 
 /// Returns the number of each rule in the reference, and the first word of its action.
 fn documented_rules() -> Vec<(u8, String)> {
-    let page = include_str!("../../../../docs/reference/start.md");
+    let page = include_str!("../../../../docs/internals/start.md");
 
     let mut rows = Vec::new();
     for line in page.lines() {

@@ -241,7 +241,7 @@ fn a_stalled_follower_buffers_only_the_appends_in_flight() {
     for seed in 0..8 {
         let (mut cluster, slots) = bounded_cluster(seed, PROPOSALS_MAX, UNLIMITED);
         // Reordered appends are rejected, and each rejection lets the leader send another window of
-        // appends. That is a known limit (docs/internals/known-limits.md).
+        // appends. That is a known limit (docs/internals/services.md#known-limits).
         cluster.keep_order();
         cluster.stall(slots[1]);
 

@@ -1,4 +1,4 @@
-//! The increment of a counter (`docs/using/counters.md`).
+//! The increment of a counter (`docs/using/keys.md#counters`).
 
 use quorate_proto::entry::Increment;
 use quorate_proto::v1::{IncrementRequest, IncrementResponse};

@@ -1,4 +1,4 @@
-//! The lease operations (`docs/using/leases.md`).
+//! The lease operations (`docs/using/keys.md#leases`).
 
 use std::time::Duration;
 

@@ -1,5 +1,5 @@
-//! The reads, writes and waits of locks and elections (`docs/using/locks.md`). Their decisions are
-//! in [`quorate_state::locks`].
+//! The reads, writes and waits of locks and elections (`docs/using/keys.md#locks`). Their decisions
+//! are in [`quorate_state::locks`].
 
 use std::pin::pin;
 

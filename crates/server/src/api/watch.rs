@@ -1,4 +1,4 @@
-//! The operations that watch keys (`docs/using/watches.md`).
+//! The operations that watch keys (`docs/using/keys.md#watches`).
 
 use std::task::{Context, Poll, ready};
 

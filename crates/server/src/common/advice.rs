@@ -13,7 +13,7 @@ use quorate_replica::{Fatal, OpenError, Precedence};
 
 const SALVAGE: &str = "To save a snapshot of the remaining data, run 'quorate snapshot salvage'";
 
-const DIVERGED: &str = "See docs/recovering/diverged-states.md";
+const DIVERGED: &str = "See docs/recovering/repair.md#diverged-states";
 
 /// Returns the reason why a member has stopped, with the advice for its operator.
 #[must_use]
@@ -35,7 +35,7 @@ pub(crate) fn explain_start(error: &StartError) -> String {
         StartError::Join(JoinError::Unknown { .. }) => Some("Run 'quorate member add'"),
         StartError::Force(ForceError::Outranked { precedence, .. }) => Some(for_force(*precedence)),
         StartError::Force(ForceError::LeftBehind) => {
-            Some("The setting is --force-new-cluster. See docs/recovering/lost-majority.md")
+            Some("The setting is --force-new-cluster. See docs/recovering/repair.md#lost-majority")
         }
         StartError::Open(error) => for_replica(error),
         StartError::NoIdentity { .. } => Some(SALVAGE),
@@ -63,9 +63,9 @@ fn for_fatal(fatal: &Fatal) -> Option<&'static str> {
         Fatal::Superseded { .. } => {
             Some("To force a new cluster, start this member with --force-new-cluster")
         }
-        Fatal::SupersededByEtcd { .. } => Some("See docs/deploying/migration.md"),
-        Fatal::Contradicted { .. } => Some("See docs/recovering/separate-clusters.md"),
-        Fatal::EntriesLost { .. } => Some("See docs/recovering/separate-clusters.md"),
+        Fatal::SupersededByEtcd { .. } => Some("See docs/operating/from-etcd.md"),
+        Fatal::Contradicted { .. } => Some("See docs/recovering/repair.md#split-cluster"),
+        Fatal::EntriesLost { .. } => Some("See docs/recovering/repair.md#split-cluster"),
         Fatal::Unmarked { cause, .. } => for_fatal(cause),
         Fatal::Read(_) | Fatal::Version(_) | Fatal::UnexpectedProposal { .. } => None,
     }
@@ -93,7 +93,7 @@ const fn for_replica(error: &OpenError) -> Option<&'static str> {
         // The marker has only the text of the earlier stop, so this covers each of its causes.
         OpenError::Superseded { .. } => Some(
             "To force a new cluster, start this member with --force-new-cluster. First see \
-             docs/recovering/separate-clusters.md, or docs/deploying/migration.md if the other \
+             docs/recovering/repair.md#split-cluster, or docs/operating/from-etcd.md if the other \
              cluster runs etcd",
         ),
         OpenError::Restore(_)

@@ -22,7 +22,8 @@ pub(crate) enum Rule {
     Deny,
 }
 
-/// The name of a method or an HTTP route, and its rule (`docs/reference/permissions.md`).
+/// The name of a method or an HTTP route, and its rule
+/// (`docs/reference/configuration.md#permissions`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Endpoint {
     pub(crate) name: &'static str,

@@ -1,7 +1,7 @@
 //! The request and response headers of client sessions, shared by the gRPC and HTTP APIs.
 //!
-//! This file defines all of their names and values; `docs/using/sessions.md` documents them for
-//! clients.
+//! This file defines all of their names and values; `docs/using/guarantees.md#safe-retries`
+//! documents them for clients.
 
 use http::HeaderMap;
 use quorate_raft::Index;

@@ -1,4 +1,4 @@
-//! A member's record of recent events (docs/operating/health.md).
+//! A member's record of recent events (docs/operating/monitoring.md).
 //!
 //! The record is not replicated, because it must describe the times in which nothing commits.
 //!

@@ -1,4 +1,4 @@
-//! etcd's JSON gateway (docs/reference/etcd-api.md). It converts each HTTP request to a gRPC call,
+//! etcd's JSON gateway (docs/reference/etcd.md). It converts each HTTP request to a gRPC call,
 //! and passes that call to the router, which applies all limits and records all metrics.
 //!
 //! Invariants:

@@ -35,7 +35,7 @@ pub(crate) fn without_code(error: Error) -> Status {
 /// Returns the error for an unsupported service.
 pub(crate) fn no_service(service: &str) -> Status {
     Status::unimplemented(format!(
-        "unknown service {service}: quorate does not support it; see docs/reference/etcd-api.md"
+        "unknown service {service}: quorate does not support it; see docs/reference/etcd.md"
     ))
 }
 
@@ -43,7 +43,7 @@ pub(crate) fn no_service(service: &str) -> Status {
 pub(crate) fn no_method(path: &str) -> Status {
     let (service, method) = path.trim_start_matches('/').split_once('/').unwrap_or_default();
     Status::unimplemented(format!(
-        "unknown method {method} for service {service}; see docs/reference/etcd-api.md for the \
+        "unknown method {method} for service {service}; see docs/reference/etcd.md for the \
          supported calls"
     ))
 }

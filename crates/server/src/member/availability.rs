@@ -1,4 +1,5 @@
-//! The member's [`Availability`], and its effects on calls (`docs/recovering/impaired-member.md`).
+//! The member's [`Availability`], and its effects on calls
+//! (`docs/recovering/troubleshooting.md#impaired-member`).
 //!
 //! The replica decides whether the member can serve. This module adds the two cases that must not
 //! depend on the driver thread: a shutdown, and that thread being stuck.

@@ -1,4 +1,4 @@
-//! The log of slow requests (docs/recovering/slow-requests.md).
+//! The log of slow requests (docs/recovering/troubleshooting.md#slow-requests).
 //!
 //! The code that serves a request adds durations to its [`Trace`]. Ending the trace writes the
 //! line, if the request was slow.

@@ -60,8 +60,8 @@ impl ApiError {
     fn denied(cause: Option<&str>) -> Self {
         let kind = ErrorKind::PermissionDenied;
         let problem = cause.map_or_else(|| kind.to_string(), |cause| format!("{kind}: {cause}"));
-        let fix =
-            "ask an administrator for a role that allows this request (docs/operating/users.md)";
+        let fix = "ask an administrator for a role that allows this request \
+             (docs/operating/security.md#users)";
         Self::new(StatusCode::FORBIDDEN, format!("{problem}; {fix}")).with_kind(kind)
     }
 

@@ -11,7 +11,7 @@
 //!   member therefore accepts only private and configured host names.
 //! - Headers that identify a browser, if `Origin` is absent: see [`is_browser`].
 //!
-//! docs/reference/rest.md, *Browsers*, explains the design. Probes are exempt, and so are gRPC
+//! docs/reference/rest.md#browsers explains the design. Probes are exempt, and so are gRPC
 //! calls without `Origin`.
 
 use std::net::IpAddr;

@@ -1,4 +1,4 @@
-//! Access to private decoders, for the fuzz targets only (`docs/testing/fuzzing.md`).
+//! Access to private decoders, for the fuzz targets only (`testing/fuzz/README.md`).
 
 use std::io;
 

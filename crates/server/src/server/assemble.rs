@@ -241,7 +241,7 @@ fn exposure(listener: &Listener, risk: &str) -> Option<String> {
         return None;
     }
 
-    Some(format!("the listener at {address} {risk} (docs/operating/tls.md)"))
+    Some(format!("the listener at {address} {risk} (docs/operating/security.md)"))
 }
 
 /// Returns the member names for log messages. Published names override those of the initial

@@ -1,4 +1,4 @@
-//! The offline reset of root's password (`docs/recovering/root-password.md`).
+//! The offline reset of root's password (`docs/operating/security.md#lost-root-password`).
 //!
 //! A change to one member's files would make its state differ from the others. The offline command
 //! therefore only leaves the new hash in the data directory, and the member proposes it at its next

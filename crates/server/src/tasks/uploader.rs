@@ -453,7 +453,7 @@ impl quorate_archive::Member for Leader<'_> {
             Notice::OmittedValues(count) => tracing::error!(
                 count,
                 "the continuous backup lacks the values that this member has lost, until they \
-                 are repaired. See docs/recovering/damaged-files.md"
+                 are repaired. See docs/recovering/repair.md#damaged-files"
             ),
             Notice::Expired(revision) => {
                 tracing::info!(revision, "deleted the part of the backup before a checkpoint");
@@ -480,7 +480,7 @@ impl quorate_archive::Member for Leader<'_> {
                 "another archive may have newer data, which this cluster lacks. To get that data, \
                  restore the other archive by its full URL. To continue without it, restart the \
                  members once with --backup-new-archive (in the chart: backup.newArchive). See \
-                 docs/recovering/restore.md#if-the-backup-has-newer-data"
+                 docs/operating/backup.md#if-the-backup-has-newer-data"
             ),
             Notice::UnknownName(name) => {
                 tracing::warn!(

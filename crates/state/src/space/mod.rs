@@ -1,4 +1,4 @@
-//! All decisions about a member's memory and disk space (`docs/reference/quota.md`).
+//! All decisions about a member's memory and disk space (`docs/reference/limits.md#quota`).
 //!
 //! - The *usage* is the estimated size of the replicated state (`usage.rs`).
 //! - A member's *capacity* is the usage that it can hold. It follows from the member's memory limit

@@ -1,7 +1,8 @@
 //! The volume of a member's data directory, and the stored data that fits on it.
 //!
 //! Beside the stored data, a volume holds the log, and the files that a checkpoint is about to
-//! replace. Up to a third of the value files is garbage. `docs/reference/quota.md` has examples.
+//! replace. Up to a third of the value files is garbage. `docs/reference/limits.md#quota` has
+//! examples.
 
 /// The size of one segment of the log.
 const SEGMENT_BYTES: u64 = 32 << 20;

@@ -1,4 +1,4 @@
-//! The task that raises and clears alarms (`docs/reference/quota.md`).
+//! The task that raises and clears alarms (`docs/reference/limits.md#quota`).
 //!
 //! [`Space`](crate::space::Space) has the quota of each [`Resource`], and each has its own task.
 //! A member has at most one alarm. Any voter clears that alarm once the data fits, because

@@ -1,4 +1,4 @@
-//! The deadlines of the leases that a leader has inherited (`docs/using/leases.md`).
+//! The deadlines of the leases that a leader has inherited (`docs/using/keys.md#leases`).
 //!
 //! A deadline is in the cluster's time. The leader compares that time with its monotonic clock once
 //! in its term, so a later jump of the wall clocks moves no timer.

@@ -1,4 +1,4 @@
-//! Leases (`docs/using/leases.md`).
+//! Leases (`docs/using/keys.md#leases`).
 //!
 //! The replicated state has each lease's time to live and keys, and possibly a deadline. Apply
 //! reads no clock, and only the leader has timers ([`Lessor`](crate::Lessor)). It ends a lease by

@@ -1,4 +1,4 @@
-//! Watches: cursors over the revisions of the store (`docs/using/watches.md`).
+//! Watches: cursors over the revisions of the store (`docs/using/keys.md#watches`).
 //!
 //! A watcher is a key range and its next revision. It has no queue, so a slow watcher uses no
 //! extra memory and delays no other. A watcher is in one of three states:

@@ -1,5 +1,5 @@
-//! Tests of the memory estimate for the quota (`docs/reference/quota.md`), and of the counters for
-//! metrics.
+//! Tests of the memory estimate for the quota (`docs/reference/limits.md#quota`), and of the
+//! counters for metrics.
 
 use quorate_store::{LeaseDefragmentation, Usage};
 

@@ -1,4 +1,4 @@
-//! Checks that the costs of each feature grow no faster than its work. `docs/testing/benchmarks.md`
+//! Checks that the costs of each feature grow no faster than its work. `docs/benchmarks.md`
 //! describes the method, and the folder `rows` has the features.
 //!
 //!     cargo bench -p quorate-e2e --bench growth

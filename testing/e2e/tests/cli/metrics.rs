@@ -234,10 +234,10 @@ fn alerts_without_page<'a>(rules: &'a str, reference: &str) -> Vec<&'a str> {
 #[test]
 fn each_alert_links_to_its_page() {
     let rules = fs::read_to_string(root().join("deploy/helm/quorate/files/alerts.yaml")).unwrap();
-    let reference = fs::read_to_string(root().join("docs/reference/alerts.md")).unwrap();
+    let reference = fs::read_to_string(root().join("docs/reference/metrics.md")).unwrap();
     assert_eq!(alerts_without_page(&rules, &reference), [""; 0]);
 
-    let wrong = rules.replace("docs/recovering/full-disk.md", "docs/nowhere.md");
+    let wrong = rules.replace("docs/recovering/troubleshooting.md#full-disk", "docs/nowhere.md");
     assert_eq!(
         alerts_without_page(&wrong, &reference),
         ["QuorateDiskFull", "QuorateVolumeNearlyFull"]

@@ -1,7 +1,7 @@
 //! Runs the commands of the documentation, and compares its reference pages with the program.
 //!
-//! The manual is in `docs/testing/writing-tests.md`. Each page with a comment
-//! `<!-- test: … -->` is a test, which has the name of the page's path.
+//! The manual is in `testing/README.md`. Each comment `<!-- test: … -->` begins a test, whose
+//! name is the page's path and its number on that page, such as `docs/tour.md::1`.
 #![expect(clippy::unwrap_used, reason = "a test fails by panicking")]
 
 mod addresses;
@@ -26,7 +26,7 @@ fn main() -> ExitCode {
     let mut trials = samples::trials();
     trials.extend(errors::trials());
     trials.extend(reference::trials());
-    trials.extend(files(&root(), "md").iter().filter_map(|path| page_trial(path)));
+    trials.extend(files(&root(), "md").iter().flat_map(|path| page_trials(path)));
 
     libtest_mimic::run(&Arguments::from_args(), trials).exit_code()
 }
@@ -57,18 +57,30 @@ fn files(folder: &Path, extension: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Returns the test of a page, if the page asks for one.
-fn page_trial(path: &Path) -> Option<Trial> {
+/// Returns the tests that a page asks for.
+fn page_trials(path: &Path) -> Vec<Trial> {
     let name = path.strip_prefix(root()).unwrap().display().to_string();
     let text = fs::read(path).unwrap();
-    let page = Page::parse(&String::from_utf8_lossy(&text)).transpose()?;
-    let needs_tools = page.as_ref().is_ok_and(|page| !tools::used_by(page).is_empty());
 
-    let trial = Trial::test(name.clone(), move || {
-        let result = page.and_then(|page| runner::run(&page));
-        result.map_err(|failure| format!("{name}:{failure}").into())
+    match Page::parse(&String::from_utf8_lossy(&text)) {
+        Ok(pages) => {
+            (1..).zip(pages).map(|(number, page)| page_trial(&name, number, page)).collect()
+        }
+        Err(failure) => {
+            let error = format!("{name}:{failure}");
+            vec![Trial::test(name, move || Err(error.into()))]
+        }
+    }
+}
+
+fn page_trial(path: &str, number: u32, page: Page) -> Trial {
+    let needs_tools = !tools::used_by(&page).is_empty();
+    let path = path.to_owned();
+
+    let trial = Trial::test(format!("{path}::{number}"), move || {
+        runner::run(&page).map_err(|failure| format!("{path}:{failure}").into())
     });
-    Some(trial.with_ignored_flag(needs_tools))
+    trial.with_ignored_flag(needs_tools)
 }
 
 /// Returns the test of a function that fails by panicking.

@@ -7,7 +7,7 @@ use pulldown_cmark::{CodeBlockKind, Event, Parser, Tag};
 /// The start of a command in a `console` block.
 pub(crate) const PROMPT: &str = "$ ";
 
-/// A page that asks for a test.
+/// The part of a page that is one test.
 pub(crate) struct Page {
     pub(crate) setting: Setting,
     pub(crate) steps: Vec<Step>,
@@ -76,25 +76,45 @@ impl fmt::Display for Failure {
 }
 
 impl Page {
-    /// Returns `None` if the page asks for no test.
-    pub(crate) fn parse(markdown: &str) -> Result<Option<Self>, Failure> {
+    /// Returns the tests of a page. Each begins at a comment `test`, and ends before the next one.
+    pub(crate) fn parse(markdown: &str) -> Result<Vec<Self>, Failure> {
         let parts = parts(markdown);
-        let Some(setting) = setting(&parts)? else { return Ok(None) };
+        let runs = parts.chunk_by(|_, next| next.setting_name().is_none());
+        runs.filter_map(|run| Some(Self::read(run[0].setting_name()?, run))).collect()
+    }
+
+    /// Reads one test. Its first part is the comment with the name of the setting.
+    fn read(setting_name: &str, parts: &[Part]) -> Result<Self, Failure> {
+        let start = parts[0].line;
+        let setting = match setting_name {
+            "shell" => Setting::Shell,
+            "dev" => Setting::Dev,
+            "cluster" => Setting::Cluster,
+            _ => {
+                return Err(Failure::new(
+                    start,
+                    "the setting is unknown; use shell, dev or cluster",
+                ));
+            }
+        };
 
         let mut reader = StepReader::default();
-        for Part { line, kind } in parts {
+        for Part { line, kind } in &parts[1..] {
             match kind {
-                PartKind::Comment(text) => reader.on_comment(line, &text)?,
-                PartKind::Block { language, text } => reader.on_block(line + 1, &language, text),
+                PartKind::Comment(text) => reader.on_comment(*line, text)?,
+                PartKind::Block { language, text } => reader.on_block(line + 1, language, text),
                 PartKind::Prose => reader.ensure_no_pending()?,
             }
         }
         reader.ensure_no_pending()?;
 
         if reader.steps.is_empty() {
-            return Err(Failure::new(1, "the page tests nothing; fence its commands as 'console'"));
+            return Err(Failure::new(
+                start,
+                "the page tests nothing; fence its commands as 'console'",
+            ));
         }
-        Ok(Some(Self { setting, steps: reader.steps }))
+        Ok(Self { setting, steps: reader.steps })
     }
 }
 
@@ -134,6 +154,14 @@ fn is_complete(command: &str) -> bool {
 struct Part {
     line: usize,
     kind: PartKind,
+}
+
+impl Part {
+    /// Returns the argument of a comment `test`.
+    fn setting_name(&self) -> Option<&str> {
+        let PartKind::Comment(comment) = &self.kind else { return None };
+        comment.strip_prefix("test:").map(str::trim)
+    }
 }
 
 enum PartKind {
@@ -183,22 +211,6 @@ fn comment_or_prose(html: &str) -> PartKind {
     PartKind::Comment(rest.trim_end_matches("-->").trim().to_owned())
 }
 
-/// Returns the setting that the comment `test` names.
-fn setting(parts: &[Part]) -> Result<Option<Setting>, Failure> {
-    for part in parts {
-        let PartKind::Comment(comment) = &part.kind else { continue };
-        let Some(name) = comment.strip_prefix("test:") else { continue };
-
-        return match name.trim() {
-            "shell" => Ok(Some(Setting::Shell)),
-            "dev" => Ok(Some(Setting::Dev)),
-            "cluster" => Ok(Some(Setting::Cluster)),
-            _ => Err(Failure::new(part.line, "the setting is unknown; use shell, dev or cluster")),
-        };
-    }
-    Ok(None)
-}
-
 #[derive(Default)]
 struct StepReader {
     steps: Vec<Step>,
@@ -221,7 +233,7 @@ impl StepReader {
         let argument = argument.trim().to_owned();
 
         // A comment with a capital letter is a note for the writers.
-        if name == "test" || name.starts_with(char::is_uppercase) {
+        if name.starts_with(char::is_uppercase) {
             return Ok(());
         }
         if argument.contains("-->") {
@@ -240,9 +252,7 @@ impl StepReader {
             "file" if !argument.is_empty() => self.pending.file = Some(argument),
             "untested" if !argument.is_empty() => self.pending.is_untested = true,
             _ => {
-                let reason = format!(
-                    "the comment '{comment}' is unknown; see docs/testing/writing-tests.md"
-                );
+                let reason = format!("the comment '{comment}' is unknown; see testing/README.md");
                 return Err(Failure::new(line, reason));
             }
         }
@@ -251,14 +261,14 @@ impl StepReader {
         Ok(())
     }
 
-    fn on_block(&mut self, line: usize, language: &str, text: String) {
+    fn on_block(&mut self, line: usize, language: &str, text: &str) {
         let Pending { rules, file, is_untested, .. } = mem::take(&mut self.pending);
         let action = match file {
             Some(name) => Action::Save(name),
             None if language == "console" && !is_untested => Action::Console,
             None => return,
         };
-        self.steps.push(Step { line, action, text, rules });
+        self.steps.push(Step { line, action, text: text.to_owned(), rules });
     }
 
     fn ensure_no_pending(&self) -> Result<(), Failure> {

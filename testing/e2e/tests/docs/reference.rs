@@ -40,7 +40,7 @@ For example, these three settings have the same effect:
 `election-timeout = \"2s\"` |
 
 The key is always the flag's name. [Configuration files](configuration.md) explains the formats.
-A member also accepts [the settings of etcd](etcd-settings.md).
+A member also accepts [the settings of etcd](etcd.md#settings).
 ";
 
 pub(crate) fn trials() -> Vec<Trial> {

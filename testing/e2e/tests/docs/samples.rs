@@ -10,10 +10,11 @@ use crate::page::{Failure, Page};
 use crate::runner;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let tests: [(&str, fn()); 7] = [
+    let tests: [(&str, fn()); 8] = [
         ("variable_output_matches", variable_output_matches),
         ("other_output_is_refused", other_output_is_refused),
         ("a_page_runs_in_one_shell", a_page_runs_in_one_shell),
+        ("each_test_of_a_page_starts_afresh", each_test_of_a_page_starts_afresh),
         ("a_wrong_page_fails_at_its_line", a_wrong_page_fails_at_its_line),
         ("an_example_of_a_comment_is_no_test", an_example_of_a_comment_is_no_test),
         ("a_failed_page_leaves_no_process", a_failed_page_leaves_no_process),
@@ -68,7 +69,9 @@ fn other_output_is_refused() {
 }
 
 fn run(markdown: &str) -> Result<(), Failure> {
-    runner::run(&Page::parse(markdown)?.unwrap())
+    let tests = Page::parse(markdown)?;
+    assert!(!tests.is_empty(), "the sample asks for no test");
+    tests.iter().try_for_each(runner::run)
 }
 
 fn a_page_runs_in_one_shell() {
@@ -114,6 +117,14 @@ Error: no leader
     run(page).unwrap();
 }
 
+fn each_test_of_a_page_starts_afresh() {
+    let first = "<!-- test: shell -->\n<!-- run: touch file -->\n";
+    let second = "<!-- test: shell -->\n<!-- run: test -e file -->\n";
+
+    let failure = run(&format!("{first}{second}")).unwrap_err();
+    assert_eq!(failure.line, 4, "{failure}");
+}
+
 fn a_wrong_page_fails_at_its_line() {
     for (body, start) in [
         (
@@ -136,8 +147,8 @@ fn a_wrong_page_fails_at_its_line() {
         ("<!-- file: ../a -->\n```\n```", "4: ../a is outside"),
         ("```sh\nfalse\n```", "1: the page tests nothing"),
     ] {
-        let page = Page::parse(&format!("<!-- test: shell -->\n{body}"));
-        let result = page.and_then(|page| runner::run_with_timeout(&page.unwrap(), Duration::ZERO));
+        let tests = Page::parse(&format!("<!-- test: shell -->\n{body}"));
+        let result = tests.and_then(|tests| runner::run_with_timeout(&tests[0], Duration::ZERO));
         let failure = result.expect_err(body).to_string();
         assert!(failure.starts_with(start), "{body}\n{failure}");
     }
@@ -145,7 +156,7 @@ fn a_wrong_page_fails_at_its_line() {
 
 fn an_example_of_a_comment_is_no_test() {
     let examples = "`<!-- test: dev -->`\n```\n<!-- test: dev -->\n```";
-    assert!(Page::parse(examples).unwrap().is_none());
+    assert!(Page::parse(examples).unwrap().is_empty());
     assert!(Page::parse("<!-- test: deb -->").is_err());
 }
 

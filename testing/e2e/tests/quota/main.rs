@@ -1,4 +1,4 @@
-//! End-to-end tests of the quota and its alarms (`docs/reference/quota.md`).
+//! End-to-end tests of the quota and its alarms (`docs/reference/limits.md#quota`).
 
 #![cfg(test)]
 

@@ -1,5 +1,5 @@
-//! End-to-end tests of TLS (`docs/operating/tls.md`) and of users and roles
-//! (`docs/operating/users.md`).
+//! End-to-end tests of TLS (`docs/operating/security.md`) and of users and roles
+//! (`docs/operating/security.md#users`).
 
 #![cfg(test)]
 

@@ -1,4 +1,4 @@
-//! The peer port admits only members ("Peers" in `docs/reference/tls.md`).
+//! The peer port admits only members (`docs/reference/configuration.md#certificates`).
 
 use std::fs::{self, Permissions};
 use std::os::unix::fs::PermissionsExt;

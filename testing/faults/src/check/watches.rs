@@ -1,4 +1,4 @@
-//! Checks watch streams against the events of the writes (`docs/using/watches.md`).
+//! Checks watch streams against the events of the writes (`docs/using/keys.md#watches`).
 //!
 //! A notification must contain exactly the events since the previous notification. This rule covers
 //! gaps, duplicates, order, whole revisions and progress.

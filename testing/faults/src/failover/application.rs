@@ -308,7 +308,8 @@ impl Application {
         }
     }
 
-    /// Returns the key that holds the lock. A retry has the same lease (`docs/using/locks.md`).
+    /// Returns the key that holds the lock. A retry has the same lease
+    /// (`docs/using/keys.md#locks`).
     async fn lock(&self, lease: i64, mut first: Option<usize>) -> Bytes {
         let request = LockRequest { name: self.key.clone(), lease };
         let lock = async |channel| LockClient::new(channel).lock(request.clone()).await;

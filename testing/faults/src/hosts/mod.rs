@@ -1,5 +1,5 @@
 //! `cargo xtask faults hosts`: the faults of hosts and networks, with every feature switched on
-//! (`docs/testing/fault-tests.md`).
+//! (`testing/faults/README.md`).
 //!
 //! Each member has a host of its own: a network namespace, a name, a disk, a clock and a collector
 //! for its log. The run measures the share of requests that succeed during each fault. It can then

@@ -1,4 +1,4 @@
-//! Backups with forged numbers and correct checksums (`docs/testing/fuzzing.md`).
+//! Backups with forged numbers and correct checksums (`testing/fuzz/README.md`).
 
 use std::io::Cursor;
 use std::path::Path;

@@ -7,7 +7,7 @@ fn replay(target: &str) {
     let output = command.args(["replay", target]).output().unwrap();
     assert!(
         output.status.success(),
-        "{target} failed at '{}'; see docs/testing/fuzzing.md to reproduce it\n{}",
+        "{target} failed at '{}'; see testing/fuzz/README.md to reproduce it\n{}",
         String::from_utf8_lossy(&output.stdout).lines().last().unwrap_or_default(),
         String::from_utf8_lossy(&output.stderr)
     );

@@ -1,4 +1,4 @@
-//! Logs with forged numbers and correct checksums (`docs/testing/fuzzing.md`).
+//! Logs with forged numbers and correct checksums (`testing/fuzz/README.md`).
 
 use quorate_log::{
     Block, BlockBuilder, EntryKind, FormatError, Identity, Log, MemDisk, OpenError, Options,

@@ -1,4 +1,5 @@
-//! A model that predicts the result of each command by the rules in `docs/using/sessions.md`.
+//! A model that predicts the result of each command by the rules in
+//! `docs/using/guarantees.md#safe-retries`.
 //!
 //! The model shares no logic with the session table under test. It must be called once for each
 //! index, in order.

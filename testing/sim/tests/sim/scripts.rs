@@ -34,7 +34,7 @@ fn play(name: &str) -> Vec<Outcome> {
 
     assert!(
         missing.is_empty(),
-        "'{command}' no longer reaches {missing:?}; see docs/testing/simulator.md#renew-a-script"
+        "'{command}' no longer reaches {missing:?}; see testing/sim/README.md#renew-a-script"
     );
     outcomes
 }

@@ -16,7 +16,7 @@ const MARKER: &str = "member/localhost-only";
 /// The warning at each start of such a member.
 pub(super) const WARNING: &str = "the data comes from etcd, so this member listens for clients \
     only on localhost, as etcd does; to serve the network, set QUORATE_ROOT_PASSWORD, \
-    QUORATE_CERTS or ALLOW_NONE_AUTHENTICATION=yes (docs/deploying/containers.md)";
+    QUORATE_CERTS or ALLOW_NONE_AUTHENTICATION=yes (docs/operating/install.md#containers)";
 
 /// Returns whether the data comes from etcd, and no setting decides who may connect.
 pub(super) fn applies(settings: &Settings) -> bool {

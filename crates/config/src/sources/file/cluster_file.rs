@@ -39,7 +39,7 @@ const CORRECT_SYNTAX: &str = "correct the TOML, or pass etcd's YAML file to 'ser
 
 /// The remedy for a TOML file without any section of a cluster file.
 const LIST_MEMBERS: &str = "list the members under [[member]] and other keys under [settings] \
-    (docs/operating/configuration.md), or use flags, or pass etcd's YAML file to \
+    (docs/reference/configuration.md), or use flags, or pass etcd's YAML file to \
     'serve --config-file'";
 
 /// The top-level keys that mark a cluster file. `members` is a likely misspelling.

@@ -26,7 +26,7 @@ const SEE_HELP: &str = "see 'quorate serve --help' for the keys";
 const USE_LOG_FLAGS: &str = "set the log's options as flags or variables";
 
 /// The remedy for a fault in the structure of a cluster file.
-const SEE_GUIDE: &str = "see docs/operating/configuration.md for the format";
+const SEE_GUIDE: &str = "see docs/reference/configuration.md for the format";
 
 /// The Jaro-Winkler similarity above which a known key is suggested for an unknown one.
 const SIMILARITY_MIN: f64 = 0.85;

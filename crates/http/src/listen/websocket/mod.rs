@@ -1,4 +1,4 @@
-//! WebSocket on the gateway (docs/reference/etcd-api.md).
+//! WebSocket on the gateway (docs/reference/etcd.md).
 //!
 //! A socket carries one gateway call. The client's messages form the body of a `POST`, and each
 //! line of the response becomes a message. The handler serves that request like any other.

@@ -242,7 +242,7 @@ impl Newcomer<'_> {
         if status.quorate_version.is_empty() {
             return Err(Obstacle::Conflict(format!(
                 "{url} runs etcd, which cannot form a cluster with quorate; see \
-                 docs/deploying/migration.md"
+                 docs/operating/from-etcd.md"
             )));
         }
 

@@ -217,7 +217,7 @@ impl Report {
             Some(Differs) | None => Verdict {
                 exit_code: 0,
                 result: "ready",
-                last_line: "Ready. Next steps: docs/deploying/migration.md",
+                last_line: "Ready. Next steps: docs/operating/from-etcd.md",
             },
         }
     }

@@ -45,7 +45,7 @@ impl fmt::Display for Split {
         write!(
             f,
             "{first} and {second} belong to separate clusters, because {reason}; if they should \
-             be one, see docs/recovering/separate-clusters.md"
+             be one, see docs/recovering/repair.md#split-cluster"
         )
     }
 }

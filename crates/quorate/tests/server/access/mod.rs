@@ -1,4 +1,4 @@
-//! Logins, and the enforcement of permissions (`docs/reference/permissions.md`).
+//! Logins, and the enforcement of permissions (`docs/reference/configuration.md#permissions`).
 
 mod advisories;
 mod former_users;

@@ -1,4 +1,4 @@
-//! The quota, its alarms, and the shares of clients (`docs/reference/quota.md`).
+//! The quota, its alarms, and the shares of clients (`docs/reference/limits.md#quota`).
 
 mod admission;
 mod alarms;

@@ -1,4 +1,4 @@
-//! The reads that show what the cluster stores and who uses it (`docs/operating/usage.md`).
+//! The reads that show what the cluster stores and who uses it (`docs/operating/sizing.md#usage`).
 //!
 //! **Invariants:** a response covers only keys and topics that its caller may read. Its size, and
 //! the memory to build it, do not depend on the number of keys.

@@ -202,7 +202,7 @@ fn of_downgrade(target: &str) -> Error {
     Error::Conflict(
         "quorate: etcd cannot read this data directory, so a downgrade in place is impossible; \
          run `quorate snapshot save --format etcd` and restore the file with etcdutl \
-         (docs/deploying/migration.md)"
+         (docs/operating/from-etcd.md)"
             .into(),
     )
 }

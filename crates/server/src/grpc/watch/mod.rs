@@ -1,4 +1,4 @@
-//! The adapter of etcd's Watch service (`docs/using/watches.md`).
+//! The adapter of etcd's Watch service (`docs/using/keys.md#watches`).
 //!
 //! The stream runs only while its body is polled, so HTTP/2 flow control pauses the watchers of a
 //! slow client.

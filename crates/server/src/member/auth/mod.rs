@@ -1,5 +1,5 @@
 //! The identification of callers, and the enforcement of their permissions
-//! (`docs/reference/permissions.md`).
+//! (`docs/reference/configuration.md#permissions`).
 //!
 //! The router authenticates each [`Call`]: it applies the rule in the call's row to its [`Caller`].
 //! The shared paths of writes, reads and watches then check the keys.

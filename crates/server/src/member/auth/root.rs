@@ -56,7 +56,7 @@ pub(crate) async fn bootstrap(call: &Call, password: Password) -> Result<(), Err
         if first_view.user(ROOT).is_some() {
             tracing::warn!(
                 "the restored data has a root, which keeps its own password; if that is unknown, \
-                 see docs/recovering/root-password.md"
+                 see docs/operating/security.md#lost-root-password"
             );
         }
         enable_users(call, &password, first_view.disabled_revision()).await?;

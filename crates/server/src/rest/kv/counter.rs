@@ -1,4 +1,4 @@
-//! `POST /increment/K`: an atomic addition to a key (docs/using/counters.md).
+//! `POST /increment/K`: an atomic addition to a key (docs/using/keys.md#counters).
 
 use axum::extract::Request;
 use quorate_proto::v1::IncrementRequest;

@@ -1,9 +1,9 @@
 //! The `Idempotency-Key` header: a request and its retries are applied once if they carry the same
 //! key. Clients can instead send the same session header as over gRPC ([`crate::common::session`]).
 //!
-//! The log identifies the request by the hash of its key (docs/using/sessions.md). The cluster
-//! remembers the last million keys, separately from sessions. It also stores a fingerprint of each
-//! command, and rejects a key that is reused for a different request.
+//! The log identifies the request by the hash of its key (docs/using/guarantees.md#safe-retries).
+//! The cluster remembers the last million keys, separately from sessions. It also stores a
+//! fingerprint of each command, and rejects a key that is reused for a different request.
 
 use axum::http::HeaderMap;
 use quorate_replica::sessions::{ClientId, RequestHeader};

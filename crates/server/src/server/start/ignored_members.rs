@@ -30,7 +30,7 @@ pub(super) async fn warn(config: &ServerConfig, member: &LocalMember) {
         tracing::warn!(
             "--initial-cluster is ignored, because {} already has a cluster, which lacks {}. To \
              grow that cluster, start each new member with an empty directory and --join. To \
-             start over, or if they already run, see docs/recovering/separate-clusters.md",
+             start over, or if they already run, see docs/recovering/repair.md#split-cluster",
             config.data_dir.display(),
             names.join(", ")
         );

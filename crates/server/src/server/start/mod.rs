@@ -106,7 +106,7 @@ pub(super) async fn log_outcome(config: &ServerConfig, rule: Rule, member: &Loca
     } else {
         "the data directory is empty; joining the existing cluster"
     };
-    tracing::info!("{outcome} (rule {} in docs/reference/start.md)", rule.number);
+    tracing::info!("{outcome} (rule {} in docs/internals/start.md)", rule.number);
 
     if rule.action.is_resume() {
         ignored_members::warn(config, member).await;

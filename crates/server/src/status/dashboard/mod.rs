@@ -1,5 +1,5 @@
-//! The dashboard at `/` (docs/operating/status.md), and its console (docs/operating/console.md).
-//! All of their files are embedded in the binary.
+//! The dashboard at `/` (docs/operating/monitoring.md#live-status), and its console
+//! (docs/operating/monitoring.md#console). All of their files are embedded in the binary.
 //!
 //! The dashboard draws `/cluster`, `/events` and `/figures`. It derives neither health nor events.
 

@@ -1,4 +1,4 @@
-//! `GET /events`: the records of all members, merged into one (docs/operating/health.md).
+//! `GET /events`: the records of all members, merged into one (docs/operating/monitoring.md).
 
 use std::num::NonZeroUsize;
 use std::sync::Arc;

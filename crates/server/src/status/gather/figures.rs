@@ -1,5 +1,5 @@
 //! `GET /figures`: the main figures of the last day, for the whole cluster
-//! (docs/reference/health-checks.md).
+//! (docs/operating/monitoring.md#health-checks).
 
 use std::num::NonZeroU64;
 use std::ops::Range;

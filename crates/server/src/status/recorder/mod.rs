@@ -1,4 +1,5 @@
-//! The task that fills the member's record of events, and its figures (docs/operating/health.md).
+//! The task that fills the member's record of events, and its figures
+//! (docs/operating/monitoring.md).
 //!
 //! It compares the member's state once in each second, together with the other periodic work. An
 //! idle member therefore wakes up no more often. Only an election is recorded at once.

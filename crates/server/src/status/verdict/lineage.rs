@@ -4,7 +4,7 @@ use super::{Check, Finding, Severity};
 use crate::status::model::{Member, Role, Status};
 
 /// The remedy of each finding about separate clusters.
-const REMEDY: &str = "If they should be one, see docs/recovering/separate-clusters.md.";
+const REMEDY: &str = "If they should be one, see docs/recovering/repair.md#split-cluster.";
 
 /// The part of a member's status that shows to which cluster it belongs. The ids are hexadecimal.
 #[derive(Clone, Debug, Default)]

@@ -98,7 +98,7 @@ fn check_lost_values(status: &Status) -> Option<Finding> {
     let noun = if *lost_values == 1 { "value" } else { "values" };
 
     let cause = format!("{name} reports that a damaged file has lost {lost_values} {noun}.");
-    let remedy = "Its log names the keys; see docs/recovering/damaged-files.md.";
+    let remedy = "Its log names the keys; see docs/recovering/repair.md#damaged-files.";
     (*lost_values > 0).then(|| Finding::new(Check::Disk, Severity::Failure, cause, remedy))
 }
 
@@ -108,7 +108,7 @@ fn check_lost_data(status: &Status) -> Option<Finding> {
     let time = status.lost_data_at.as_ref()?;
     let cause = format!("{} lost its data, and started empty at {time}.", status.name);
     let remedy = "If its disk was not replaced, check its mounts and its --data-dir; see \
-                  docs/recovering/lost-disk.md.";
+                  docs/recovering/repair.md#lost-disk.";
     Some(Finding::new(Check::Disk, Severity::Advice, cause, remedy))
 }
 

@@ -1,4 +1,4 @@
-//! The one decision about a cluster's health (docs/reference/health-checks.md).
+//! The one decision about a cluster's health (docs/operating/monitoring.md#health-checks).
 //!
 //! [`Verdict::of`] turns the members' statuses into findings. `doctor`, `status`, the dashboard and
 //! the record of events only show them. This file has the checks that compare members, and
@@ -279,7 +279,8 @@ impl Quorum {
         if !self.founders_missing.is_empty() {
             let cause = format!("The cluster is waiting for {}.", self.founders_missing.join(", "));
             let remedy = "Start all initial members; a new or restored cluster needs each of them \
-                          once. To continue without one, see docs/recovering/no-leader.md.";
+                          once. To continue without one, see \
+                          docs/recovering/troubleshooting.md#no-leader.";
             return Some(finding(Severity::Failure, cause, remedy));
         }
 
@@ -289,7 +290,7 @@ impl Quorum {
             let cause = format!("A replaced data directory is in use at {names}, and has no vote.");
             let remedy = "Newer data is in other directories, so delete nothing and force no new \
                           cluster. Check the mounts of all members; see \
-                          docs/recovering/no-leader.md.";
+                          docs/recovering/troubleshooting.md#no-leader.";
             return Some(finding(Severity::Failure, cause, remedy));
         }
 
@@ -299,7 +300,7 @@ impl Quorum {
             // The recovery from a lost majority can lose writes, so it must not be suggested early.
             let remedy = if self.responding < self.majority() {
                 "Start or repair the others. If they are lost for good, see \
-                 docs/recovering/lost-majority.md."
+                 docs/recovering/repair.md#lost-majority."
             } else {
                 "A majority still runs and has its data. Repair what the other findings name."
             };
@@ -505,7 +506,7 @@ fn check_topics(cluster: &ClusterStatus) -> Vec<Finding> {
 fn check_versions(cluster: &ClusterStatus, leader: Option<Leader<'_>>) -> Option<Finding> {
     // Only the leader knows which members delay an upgrade.
     if let Some(upgrade) = leader.and_then(|leader| leader.status.upgrade.as_ref()) {
-        let remedy = "See docs/deploying/upgrades.md.";
+        let remedy = "See docs/operating/upgrade.md.";
         return Some(Finding::new(Check::Versions, Severity::Advice, upgrade, remedy));
     }
 

@@ -119,7 +119,7 @@ fn report_need(member: &LocalMember, has_reported: &mut bool) {
     {
         tracing::warn!(
             "this member cannot hold the cluster's data: {need}. It recovers by itself once it has \
-             that. See docs/reference/quota.md"
+             that. See docs/reference/limits.md#quota"
         );
     }
     *has_reported = need.is_some();
@@ -141,7 +141,8 @@ fn report_losses(member: &LocalMember, reported: &mut Vec<LostValue>) {
             keys,
             "a damaged file has lost the values of these keys at these revisions. The member \
              looks for copies in its log and at its peers. Act only if 'quorate doctor' still \
-             reports the loss after a minute, and then follow docs/recovering/damaged-files.md"
+             reports the loss after a minute, and then follow \
+             docs/recovering/repair.md#damaged-files"
         );
     }
 

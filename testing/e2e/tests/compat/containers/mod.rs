@@ -1,7 +1,8 @@
 //! Tests of the image, the compose file and the pod start script in a container engine.
 //!
 //! Three members run under load on a private network. The test partitions one, kills one, restarts
-//! all in turn, adds a fourth and replaces a lost volume, following docs/operating/scale.md.
+//! all in turn, adds a fourth and replaces a lost volume, following
+//! docs/operating/cluster.md#add-or-remove-a-member.
 
 mod engine;
 mod pods;

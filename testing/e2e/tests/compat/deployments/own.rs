@@ -159,7 +159,7 @@ fn a_join_changes_nothing_in_etcd() {
     let site = Site::quorate();
     let url = etcd.localize("n1", "http://n1:2379");
     let refused = run_command(container(&site, "n2", "QUORATE_NAME=n2").args(["--join", &url]));
-    assert!(refused.stderr.contains("docs/deploying/migration.md"), "{refused:?}");
+    assert!(refused.stderr.contains("docs/operating/from-etcd.md"), "{refused:?}");
     assert_eq!(etcd.client("n1", 2379, &["member", "list"]).stdout.lines().count(), 1);
 }
 

@@ -1,4 +1,4 @@
-//! Runs the section "Replace etcd" of `docs/deploying/migration.md` on loopback and free ports.
+//! Runs the section "Replace etcd" of `docs/operating/from-etcd.md` on loopback and free ports.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -9,7 +9,7 @@ use quorate_harness::programs::{program, require_etcdctl};
 
 use super::{READY, Site};
 
-const GUIDE: &str = include_str!("../../../../../docs/deploying/migration.md");
+const GUIDE: &str = include_str!("../../../../../docs/operating/from-etcd.md");
 
 /// Returns the indented blocks of a section, with continued lines joined.
 fn blocks(document: &str, title: &str) -> Vec<String> {

@@ -1,4 +1,4 @@
-//! `etcdctl make-mirror` from etcd to quorate, as in docs/deploying/migration.md.
+//! `etcdctl make-mirror` from etcd to quorate, as in docs/operating/from-etcd.md.
 
 use std::process::Command;
 

@@ -1,5 +1,5 @@
-//! Runs `docs/operating/secure.md` on loopback and free ports. Then uses each of quorate's clients
-//! with the resulting certificates.
+//! Runs `docs/operating/security.md` on loopback and free ports. Then uses each of quorate's
+//! clients with the resulting certificates.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -13,8 +13,8 @@ use quorate_tls::{Tls, TlsConfig};
 use serde_json::json;
 use tempfile::TempDir;
 
-const GUIDE: &str = include_str!("../../../../../docs/operating/secure.md");
-const FIRST_CLUSTER: &str = include_str!("../../../../../docs/deploying/first-cluster.md");
+const GUIDE: &str = include_str!("../../../../../docs/operating/security.md");
+const FIRST_CLUSTER: &str = include_str!("../../../../../docs/operating/cluster.md");
 
 /// The commands that start the cluster of [`FIRST_CLUSTER`] without systemd.
 const START: &str = "\

@@ -1,6 +1,6 @@
 //! A model of the store: the list of versions of each key. It never frees a version.
 //!
-//! It shares only the message types with the store, and follows docs/reference/etcd-api.md.
+//! It shares only the message types with the store, and follows docs/reference/etcd.md.
 
 use std::cmp::Ordering;
 use std::collections::{BTreeMap, BTreeSet};

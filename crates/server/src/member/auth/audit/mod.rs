@@ -1,4 +1,4 @@
-//! The audit log (`docs/operating/users.md`).
+//! The audit log (`docs/operating/security.md#users`).
 //!
 //! Each call has one line, which is written once its response begins or the call is cancelled. A
 //! stream has further lines for its watchers and its denials.

@@ -1,5 +1,5 @@
 //! The hashing and verification of passwords with bcrypt
-//! (docs/reference/permissions.md, *Passwords*).
+//! (docs/reference/configuration.md#passwords).
 //!
 //! Invariants:
 //! - bcrypt runs on a few blocking threads. A thread keeps its permit even if the client leaves.

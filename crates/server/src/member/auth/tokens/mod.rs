@@ -1,4 +1,4 @@
-//! The tokens that replace a password after a login (docs/reference/permissions.md, *Tokens*).
+//! The tokens that replace a password after a login (docs/reference/configuration.md#tokens).
 //!
 //! A member stores and replicates only the hash of a token.
 
