@@ -8,7 +8,7 @@ pub(crate) const USAGE: &str = "\
 Usage: cargo xtask mutants [NAME]… [--simulated] [--random] [--seeds N] [--part I/K] [--list]
 
   NAME         only these mutants: files of testing/mutants/, without their extension;
-               a final * selects by prefix, as in 'blind-*'
+               a final * selects by prefix, as in 'upgrade-*'
   --simulated  only the mutants that the simulator hunts, not those that tests must detect
   --random     ignore the scripts, and hunt their mutants with random schedules too
   --seeds N    maximum number of seeds for one mutant (default 500)
