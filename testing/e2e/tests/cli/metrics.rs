@@ -221,9 +221,8 @@ fn alerts_without_page<'a>(rules: &'a str, reference: &str) -> Vec<&'a str> {
     for rule in rules.split("- alert: ").skip(1) {
         let name = rule.lines().next().unwrap();
         let page = rule.lines().find_map(|line| line.trim().strip_prefix("runbook_url: docs/"));
-        let row = reference.lines().find(|line| line.starts_with(&format!("| `{name}` |")));
 
-        if !page.zip(row).is_some_and(|(page, row)| row.contains(&format!("](../{page})"))) {
+        if !page.is_some_and(|page| reference.contains(&format!("| [`{name}`](../{page}) |"))) {
             missing.push(name);
         }
     }
