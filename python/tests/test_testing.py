@@ -257,14 +257,14 @@ def test_waiting_messages_are_not_taken_for_the_job():
         assert [(job.message, job.count) for job in jobs.peek(9)] == [("older", 0)]
 
 
-# The guide.
+# The example service.
 
 
-def test_the_guide_quotes_the_example():
-    guide = (PROJECT.parent / "docs/using/python.md").read_text()
+def test_the_readme_quotes_the_example():
+    readme = (PROJECT / "examples/service/README.md").read_text()
     example = "".join(file.read_text() for file in PROJECT.glob("examples/service/*.py"))
 
-    blocks = re.findall(r"(?<!-->\n)```python\n(.*?)```", guide, re.DOTALL)
+    blocks = re.findall(r"```python\n(.*?)```", readme, re.DOTALL)
     assert blocks
     for block in blocks:
         assert block in example

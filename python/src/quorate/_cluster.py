@@ -31,7 +31,15 @@ class Cluster:
     - ``user`` and ``password``: the client logs in, and again whenever its token is rejected.
     - ``token``: a fixed token instead of a user.
 
-    The defaults come from the same environment variables as for the command line.
+    The defaults come from the same environment variables as for the command line, which may also
+    begin with ``ETCDCTL_``. Passing any of the four TLS arguments turns off the variables of all
+    four. With a TLS file, addresses without a scheme use TLS, and new connections read renewed
+    files. Without TLS, a password travels in clear text.
+
+    The client uses only the given addresses, because those that the members advertise may be
+    unreachable from here. It works with gevent and through HTTP/1.1 proxies, but not with Unix
+    sockets. Watches, mirrors, registrations and waits for a lock survive an outage only once some
+    member has answered this object, because until then the addresses are probably wrong.
 
     A pickle or a copy has the settings, including the password or the token. It opens its own
     connections, and ignores the environment of the process that loads it.

@@ -9,12 +9,13 @@ name           values                             stored as
 :class:`Codec` whatever its two functions take    the bytes that they make
 =============  =================================  ============================================
 
-Each codec returns exactly the value that was stored, except that JSON turns tuples into lists, and
-dictionary keys into strings. Values from other clients must be valid UTF-8 for ``"text"`` and
-``"json"``.
+``"text"`` and ``"bytes"`` return exactly the value that was stored. ``"json"`` returns tuples as
+lists, and dictionary keys as strings. Values from other clients must be valid UTF-8 for ``"text"``
+and ``"json"``.
 
 ``"json"`` reads by the rule of the REST API: valid JSON is its value, and other text is a string.
 A key therefore stores a string without quotes, unless that string is valid JSON itself.
+In a message, a string always keeps its quotes, so that any JSON parser can read it.
 """
 
 import json

@@ -45,6 +45,9 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
     ``DistDict[int, None](codec="json", missing=None)``.
 
     This class is thread-safe. It can be pickled for another process, which then uses the same keys.
+
+    Pickling needs a codec whose functions have names, so no ``lambda``. A fenced view belongs to
+    its process, and cannot be pickled.
     """
 
     @overload
@@ -184,6 +187,10 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
         The seconds are a deadline, which no election or restart extends. With ``keep_ttl``, the
         key keeps its expiry, and a missing key raises :class:`KeyError`. A write with neither
         argument makes the key permanent.
+
+        With ``keep_ttl``, the client reads the key's lease, and writes only if the key is
+        unchanged. The user must therefore be allowed to read the key, and to write all keys of its
+        lease. After ``timeout`` seconds of conflicting writes, the call raises :class:`Timeout`.
         """
         run(self._store.set(key, value, _ttl(ttl), keep_ttl))
 
@@ -195,6 +202,9 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
         ``kind`` ``"NotAnInteger"`` or ``"Overflow"``.
 
         The cluster needs the version 0.5. A fenced view raises :class:`TypeError`.
+
+        A counter is stored as decimal text, so a custom codec must store integers in that way. To
+        reset a counter, delete it, because an assignment would remove its expiry.
         """
         return run(self._store.increment(key, by, _ttl(ttl)))
 
@@ -320,6 +330,9 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
 
         The keywords ``ttl`` and ``keep_ttl`` raise :class:`TypeError`; for keys that expire, use
         :meth:`transact`.
+
+        After :class:`OutcomeUnknown`, or a :class:`Timeout` with ``maybe_applied``, the batch that
+        follows the ``stored`` pairs may have been stored too.
         """
         if isinstance(other, AsyncIterable):
             raise TypeError("only quorate.aio.DistDict can update from an asynchronous iterable")
@@ -349,6 +362,9 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
           those keys is missing, the call raises :class:`KeyError`.
 
         Returns the revision after the transaction, or ``None`` if a condition failed.
+
+        With ``keep_ttl``, each key in ``set`` adds a condition, which counts towards the members'
+        ``--max-txn-ops``.
         """
         txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl), keep_ttl)
         return run(self._store.transact(txn))
@@ -381,6 +397,8 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
         """Sets a key that lasts until its :class:`Registration` is closed, or the process ends.
 
         After a crash, the key expires within ``ttl`` seconds.
+
+        The user must be allowed to read the key, because the registration checks it regularly.
         """
         return Registration(run(self._store.register(key, value, ttl)))
 

@@ -48,6 +48,9 @@ class Lock(_Contender):
 
     A waiter survives an outage. If its lease ends meanwhile, it joins the end of the queue.
     If a key without a lease blocks the lock, acquiring it raises :class:`LockBlocked`.
+
+    Clients acquire the lock in the order of their requests, and can share it with ``quorate lock``
+    and etcd's clients. The oldest key below ``name/`` holds it, so store nothing else there.
     """
 
     def __init__(
@@ -72,7 +75,11 @@ class Lock(_Contender):
         run(self._core.release(is_checked=error_type is None))
 
     def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
-        """Waits for the lock. After ``timeout`` seconds, leaves the queue and returns ``False``."""
+        """Waits for the lock. After ``timeout`` seconds, leaves the queue and returns ``False``.
+
+        During an outage, that result can be a few seconds late. With ``blocking=False``, an outage
+        raises :class:`Unavailable` or :class:`Timeout`, because the lock may be free.
+        """
         timeout = self._timeout if timeout is None else timeout
         return run(self._core.acquire(self._value, timeout if blocking else 0.0))
 
@@ -84,6 +91,8 @@ class Lock(_Contender):
         """Returns whether this object holds the lock. It sends no request.
 
         A thread watches the lock's key, and the local clock decides whether its lease has ended.
+
+        The process can pause just after this call, so protect writes with :meth:`DistDict.fenced`.
         """
         return self._core.is_held()
 
@@ -136,6 +145,8 @@ class Election(_Contender):
         """Yields the result of :meth:`leader` now, and again after it changes.
 
         The iteration survives an outage. It ends if no candidate changes for ``timeout`` seconds.
+
+        It may skip a leader that has already been replaced.
         """
         observer = self._core.observe()
         try:

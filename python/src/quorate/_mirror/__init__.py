@@ -25,6 +25,10 @@ class Mirror[V](Local, Reads[V]):
     their age. Reading a value that the codec cannot decode raises :class:`CodecError`.
 
     This class is thread-safe. In a forked child process, it continues with a thread of its own.
+
+    After a compaction or a restore, the mirror loads all keys again. After a loss of access, it
+    logs an error, keeps its values, and keeps trying. All readers share the decoded values, so do
+    not modify them.
     """
 
     def __init__(self, core: MirrorCore[V]) -> None:

@@ -121,6 +121,9 @@ class Queue[V = Any]:
 
         A full topic raises :class:`TopicFull` at once, so ``block`` is ignored. ``timeout``
         overrides the queue's timeout.
+
+        After a :class:`Timeout` with ``maybe_applied``, a second call may send the message twice.
+        For a send that is safe to repeat, use :meth:`DistDict.transact` with a condition.
         """
         check_block(block)
         return run(self._topic.put([item], delay, timeout))[0]
@@ -151,6 +154,9 @@ class Queue[V = Any]:
         With ``atomic=False``, it sends any number of messages in their order, with several writes
         and constant memory, and returns their number. After a failure, the exception's ``stored``
         counts the messages that were sent.
+
+        After :class:`OutcomeUnknown`, or a :class:`Timeout` with ``maybe_applied``, the batch that
+        follows the ``stored`` messages may have been sent too.
         """
         if isinstance(items, AsyncIterable):
             raise TypeError("only quorate.aio.Queue can send the items of an asynchronous iterable")
@@ -176,6 +182,9 @@ class Queue[V = Any]:
         cannot be decoded becomes a dead letter, and raises :class:`CodecError`. If the
         acknowledgement has an unknown outcome, the call returns the message, which may then be
         delivered again.
+
+        If Ctrl-C interrupts the acknowledgement, the call gives the message back. A message that
+        was already removed is sent again, with a new id.
         """
         return self.get_many(1, block, timeout)[0].message
 
@@ -296,6 +305,14 @@ class Queue[V = Any]:
         Python cannot stop a thread. So after a job's timeout, the worker takes no more jobs, lets
         the others finish, and raises :class:`JobTimeout`. If the worker handles SIGTERM, it logs
         that error and ends the process with status 1 instead. Let a service manager restart it.
+
+        That exit runs neither ``finally`` blocks nor ``atexit`` functions, because an orderly exit
+        would wait for the hung thread. To clean up first, handle SIGTERM yourself, catch the
+        exception, and then call ``os._exit(1)``.
+
+        A handler that holds the GIL for longer than ``ack_within`` keeps the worker from extending
+        its jobs, so another worker may repeat them. Ctrl-C also reaches a handler's subprocesses,
+        unless they were started with ``start_new_session=True``.
         """
         options = Options(ack_within, concurrency, backoff, job_timeout, stop, until_empty)
         with contextlib.closing(Threads(handler)) as threads:
@@ -368,9 +385,15 @@ class Queue[V = Any]:
         It selects all messages, unless ``state`` or ``ids`` limits the selection. With only
         ``state``, it removes 10,000 messages at a time, and ends even if producers keep sending.
         Every other purge is atomic.
+
+        A purge does not interrupt a handler that is already running.
         """
         return run(self._topic.purge(state, ids))
 
     def delete(self) -> int:
-        """Deletes the topic. Returns the number of messages that it had."""
+        """Deletes the topic. Returns the number of messages that it had.
+
+        Existing objects for this topic then raise :class:`TopicNotFound`. To empty a topic, use
+        :meth:`purge`.
+        """
         return run(self._topic.delete())

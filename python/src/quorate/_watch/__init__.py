@@ -89,6 +89,8 @@ class Watch[V](Local):
         arrives for ``timeout`` seconds.
 
         After a :class:`CodecError`, the revision stays in the watch, where :meth:`poll` reads it.
+
+        Members of 0.4 do not mark the end of a revision, so their batches can be a second late.
         """
         while batch := run(self._core.poll_batch(timeout)):
             yield batch

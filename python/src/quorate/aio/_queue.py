@@ -23,6 +23,8 @@ class Queue[V = Any](ClusterUser):
 
     If ``get`` or ``take`` is cancelled, its message keeps its place. ``get`` therefore acknowledges
     its message in the background, after it has returned it. ``close`` waits for that.
+
+    A message can thus arrive twice, if the process dies just after ``get`` has returned it.
     """
 
     @overload
@@ -188,6 +190,10 @@ class Queue[V = Any](ClusterUser):
         A job is also cancelled after ``job_timeout`` seconds, but that cannot stop a thread of
         ``asyncio.to_thread``. So the worker then raises :class:`quorate.JobTimeout` or ends the
         process, as :meth:`quorate.Queue.work` does.
+
+        ``stop`` is an ``asyncio.Event``. A signal stops all workers of the main thread's loop, but
+        no other task, so a larger program should install its own handlers. It should also catch the
+        timeout's exception inside ``asyncio.run``, whose end would wait for the hung thread.
         """
         options = Options(ack_within, concurrency, backoff, job_timeout, stop, until_empty)
         worker = Worker(self._topic, Tasks(handler), options)

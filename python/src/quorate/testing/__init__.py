@@ -73,6 +73,10 @@ def cluster(*, members: int = 1) -> Iterator[LocalCluster]:
 
     The server is ``QUORATE_BINARY``, the one of the wheel ``quorate-server``, or ``quorate`` on the
     ``PATH``. Raises :class:`FileNotFoundError` without one, and :class:`RuntimeError` if it fails.
+
+    During the block, the variables for TLS and users are unset. Process pools use ``spawn`` instead
+    of ``forkserver``, which would keep the environment of its first test. Begin mirrors,
+    registrations and watches inside the block, and not at an import.
     """
     if isinstance(members, bool) or not isinstance(members, int):
         raise TypeError(f"'members' must be a number of members, such as 3, not {members!r}")
