@@ -9,10 +9,6 @@ struct Guide;
 
 #[cfg(doctest)]
 #[doc = include_str!("../../../docs/using/embedding-production.md")]
-struct DiskGuide;
-
-#[cfg(doctest)]
-#[doc = include_str!("../../../docs/using/embedding-production.md")]
 struct ProductionGuide;
 
 #[cfg(doctest)]

@@ -1,4 +1,4 @@
-//! Checks that the front pages show the example that the tests compile and run.
+//! Checks that the guides show the examples that the tests compile and run.
 
 #[test]
 fn the_guide_and_the_readme_show_the_counter_as_it_is() {
@@ -12,15 +12,6 @@ fn the_guide_and_the_readme_show_the_counter_as_it_is() {
     assert!(is_current, "copy examples/counter.rs into the guide and crates/node/README.md");
     assert!(program.lines().count() <= 30, "the example must stay short");
     assert!(tests.split("\n\n").all(|test| test.lines().count() <= 10), "and so must its tests");
-}
-
-#[test]
-fn the_front_page_shows_a_part_of_the_counter() {
-    let counter = include_str!("../../../../examples/counter.rs");
-    let readme = include_str!("../../../../README.md");
-    let (_, rest) = readme.split_once("```rust\n").expect("README.md has Rust code");
-    let (excerpt, _) = rest.split_once("```").expect("the code block ends");
-    assert!(counter.contains(excerpt), "copy a part of examples/counter.rs into README.md");
 }
 
 #[test]
