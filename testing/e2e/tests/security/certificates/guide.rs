@@ -1,5 +1,5 @@
-//! Runs `docs/operating/security.md` on loopback and free ports. Then uses each of quorate's
-//! clients with the resulting certificates.
+//! Sets up TLS and users as in `docs/operating/security.md`, on loopback and free ports. Then uses
+//! each of quorate's clients with the resulting certificates.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -24,14 +24,16 @@ quorate serve --config cluster.toml --member n2
 quorate serve --config cluster.toml --member n3
 ";
 
-/// Returns the guide, preceded by the start of its cluster, with loopback addresses and free ports.
+/// Returns the cluster file and the commands of the guide, with loopback addresses and free ports.
 fn local_guide() -> String {
     // All members share one directory here.
-    let cluster_file = blocks(FIRST_CLUSTER, "toml")
-        .replace("data-dir = \"/var/lib/quorate/data\"\n", "")
-        .replace("/etc/quorate/", "");
+    let (first_start, _) = FIRST_CLUSTER.split_once("## Add or remove a member").unwrap();
+    let cluster_file = blocks(first_start, "toml").replace("/etc/quorate/", "");
 
-    let mut guide = format!("```toml\n{cluster_file}```\n```sh\n{START}```\n{GUIDE}");
+    let (setup, _) = GUIDE.split_once("### Passwords").unwrap();
+    let commands = with_results_as_comments(&blocks(setup, "console"));
+
+    let mut guide = format!("```toml\n{cluster_file}```\n```sh\n{START}{commands}```\n");
     for host in ["10.0.0.1", "10.0.0.2", "10.0.0.3"] {
         for port in [2379, 2380] {
             let local = format!("127.0.0.1:{}", ports::free());
@@ -46,6 +48,18 @@ fn local_guide() -> String {
 fn blocks(guide: &str, language: &str) -> String {
     let fence = format!("```{language}\n");
     guide.split(fence.as_str()).skip(1).map(|rest| rest.split_once("```").unwrap().0).collect()
+}
+
+/// Turns a console's text into one line for each command, in the form of [`Secured::check`].
+fn with_results_as_comments(console: &str) -> String {
+    let lines = console.split("$ ").skip(1).map(|text| {
+        let (command, output) = text.split_once('\n').unwrap();
+        match output.trim().strip_prefix("Error: ") {
+            Some(error) => format!("{command} # fails: {}\n", error.trim_matches(['…', ' '])),
+            None => format!("{command} # prints: {}\n", output.trim()),
+        }
+    });
+    lines.collect::<String>().replace(" # prints: \n", "\n")
 }
 
 /// The cluster that the guide leaves.
@@ -75,7 +89,7 @@ impl Secured {
                 secured.urls = urls.split(',').map(str::to_owned).collect();
             }
 
-            if line.starts_with("export ") {
+            if line.starts_with("export ") || line.starts_with("unset ") {
                 exports += &format!("{line}\n");
             } else if line.starts_with("quorate serve ") {
                 let mut shell = secured.shell(&format!("{exports}exec {line} {flags}"));
