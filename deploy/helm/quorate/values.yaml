@@ -1,6 +1,21 @@
-# Most names are those of Bitnami's etcd chart. docs/operating/helm.md is the guide.
+# docs/operating/helm.md is the guide. The chart rejects values that it does not know.
+#
+# Most names are those of Bitnami's etcd chart. To start from a values file for that chart, replace
+# its image, and keep the clients' addresses with fullnameOverride and bitnamiNames. These differ:
+# - The defaults are three members on separate nodes, with TLS for clients and peers.
+# - auth.rbac.create=false replaces auth.rbac.allowNoneAuthentication.
+# - The chart has its own CAs instead of useAutoTLS and certFilename, and peers with TLS always
+#   verify each other.
+# - extraEnvVars replaces auth.token and configuration.
+# - metrics.serviceMonitor replaces metrics.podMonitor, and backup replaces disasterRecovery.
+# - Each member has a volume, so there is no persistence.enabled.
+# - initialClusterState, removeMemberOnContainerTermination and defrag are not needed.
+# - volumePermissions has no effect, because no container runs as root. If a volume ignores fsGroup,
+#   give its directory to user 65532.
 
 # The number of members: 1, 3 or 5. Change it with `helm upgrade`, never with `kubectl scale`.
+# A removed member keeps its volume, and deletes the old data when it rejoins. After a restore with
+# fewer members, delete the unused claims before you scale up, because they hold another cluster.
 replicaCount: 3
 
 # A parent chart shares these values. The registry takes precedence over image.registry.
@@ -42,26 +57,36 @@ auth:
   client:
     # Serves clients over TLS. With `auto`, an installed release keeps its choice, and a new one has
     # TLS unless this chart has the alias `etcd`. `helm template` and Argo CD need true or false.
+    # When you turn TLS on in an installed release, leave replicaCount unchanged. Its clients then
+    # fail until they have the https address and the CA.
     secureTransport: auto
-    # Also requires a certificate from each client.
+    # Also requires a certificate from each client, whose common name is the user. The Secret
+    # FULLNAME-root has root's. Sign others with the Secret or the issuer FULLNAME-client-ca.
     enableAuthentication: false
-    # Further DNS names for the certificate of the members.
+    # Further DNS names for the certificate of the members, such as that of a load balancer. After
+    # a change, raise auth.renewal.
     extraDnsNames: []
-    # Your own Secret for the members, with tls.crt, tls.key and ca.crt.
+    # Your own Secret for the members, with tls.crt, tls.key and ca.crt. The certificate must be
+    # valid for *.FULLNAME-peers.NAMESPACE.svc.
     existingSecret: ""
     # Your own Secret with a client certificate for the user root, in tls.crt and tls.key.
     # It is required if you set both existingSecret and enableAuthentication.
     existingRootSecret: ""
   peer:
     # Connects the members over mutual TLS. Without it, anyone who reaches the peer port bypasses
-    # the users. A release keeps the choice of its installation.
+    # the users. A release keeps the choice of its installation, so a change needs a restore into a
+    # new release. All pods share one certificate, and anyone who reads its Secret can act as
+    # a member.
     secureTransport: true
-    # Your own Secret for the members, with tls.crt, tls.key and ca.crt.
+    # Your own Secret for the members, like auth.client.existingSecret.
     existingSecret: ""
-  # To renew the certificates that the chart creates, raise this number. The pods restart in turn.
+  # To renew the certificates that the chart creates, raise this number. The pods restart in turn,
+  # with new Secrets such as FULLNAME-server-1. The CAs keep their keys, so the old certificates
+  # stay valid. You may delete the old Secrets, but keep FULLNAME-client-ca and FULLNAME-peer-ca.
   renewal: 0
   certManager:
-    # Lets cert-manager issue and renew the certificates. Otherwise the chart creates them.
+    # Lets cert-manager issue and renew the certificates, which last 90 days and load without a
+    # restart. Otherwise the chart creates them, and they last ten years.
     enabled: false
 
 # These values set the flags of the same names. An empty value keeps the flag's default.
@@ -91,10 +116,11 @@ backup:
   existingKeySecret: ""
 
 # The backup from which a new cluster starts. A member with data ignores it, and an empty member of
-# a running cluster joins.
+# a running cluster joins. The startup probe allows ten minutes for the restore.
 startFromSnapshot:
   enabled: false
-  # A claim that all members can mount, at /init-snapshot, and the snapshot file in it.
+  # A claim that all members can mount, at /init-snapshot, and the snapshot file in it. The pods
+  # keep mounting it, so remove these values before you delete the claim.
   existingClaim: ""
   snapshotFilename: ""
   # Instead of a file: the URL of a continuous backup. The Secrets under `backup` apply to it.
@@ -147,6 +173,7 @@ service:
     clientPort: ""
 
 # With `hard`, no node runs two members. A cluster with fewer nodes than members needs `soft`.
+# Choose that at the installation, because running pods keep their rule and so keep new pods away.
 podAntiAffinityPreset: hard
 # This value replaces the preset.
 affinity: {}
