@@ -501,6 +501,9 @@ impl Options {
 
     /// Logs in with a password, and again whenever a member rejects the token. The client also
     /// works while users are disabled. This option replaces [`Self::token`].
+    ///
+    /// With etcd 3.4 or 3.5, restart the client after authentication is enabled. Until then, a
+    /// client with a certificate acts as the user that its certificate names.
     #[must_use]
     pub fn user(mut self, name: impl Into<String>, password: impl Into<String>) -> Self {
         self.credentials =

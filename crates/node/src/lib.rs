@@ -13,6 +13,23 @@
 //!   trades freshness for availability.
 //! - **At any member.** Every member accepts commands and reads, not only the leader.
 //!
+//! # Limits
+//!
+//! A member rejects a request at once if it exceeds one of these limits. After an overload, retry
+//! with a growing delay, as [`Client`] does.
+//!
+//! - A command has at most [`COMMAND_BYTES_MAX`] bytes.
+//! - A member holds at most 16,384 pending commands with 64 MiB, and 65,536 pending reads.
+//!
+//! For retries, the cluster stores replies of up to 1 MiB each: 64 MiB for [`Client::propose`], and
+//! 64 MiB for [`Client::propose_with_key`]. A retry of any other command gets [`Error::ReplyLost`].
+//!
+//! # Compatibility
+//!
+//! Semantic versioning covers everything in this documentation, and before 1.0 a minor release may
+//! break it. A new error variant, a new required method and a higher `rust-version` count as
+//! breaking changes. The crates below this one, such as `quorate-raft`, promise no stability.
+//!
 //! # Internals
 //!
 //! The *driver* thread of a [`Node`] owns the replica and runs the peer streams. It reads events

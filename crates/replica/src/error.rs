@@ -272,6 +272,11 @@ pub enum Fatal {
     },
     /// The log lacks an entry that this member has acknowledged. A marker file now prevents a
     /// restart.
+    ///
+    /// Only the leader that received the acknowledgement can detect this. So an old copy goes
+    /// unnoticed if the leader has changed, if the copy is the leader's own, or if it is from
+    /// before the member had a peer port. A copy from the time when the member was the only voter
+    /// serves alone until its peers reach it.
     #[error(
         "this member has acknowledged entry {index}, but its log lacks it: the data directory is \
          an old copy, or the disk has lost synced writes. {OLD_COPY_ADVICE}"

@@ -5,6 +5,9 @@
 //!
 //! **Invariant:** while access control is enabled, only a user's own entries reach that user's
 //! sessions.
+//!
+//! A request can be applied twice if access control is turned on or off between two of its
+//! attempts, and its session is also evicted.
 
 use quorate_auth::{Auth, Error, Identity, User, View};
 use quorate_replica::sessions::{ClientId, RequestHeader, SessionTable};

@@ -1,7 +1,7 @@
 """Client IDs and sequence numbers for exactly-once writes.
 
 Every attempt of a write carries the same client ID, sequence number and *since* index. The cluster
-applies the write once and repeats its reply for retries. See docs/using/guarantees.md#safe-retries.
+applies the write once and repeats its reply for retries. See docs/reference/rest.md#sessions.
 
 Invariants:
 

@@ -1,6 +1,6 @@
 //! The engine of the playground: a simulation that a visitor controls and watches.
 //!
-//! The page sends a link with each request, and receives a view (`docs/playground.md`).
+//! The page sends a link with each request, and receives a view (`README.md`).
 //!
 //! **Invariants**
 //! - A link determines its view. Earlier requests only decide whether a run continues or restarts.

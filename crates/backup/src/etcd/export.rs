@@ -1,4 +1,10 @@
 //! Writing a backup in etcd's format.
+//!
+//! Two properties of etcd limit the way back:
+//! - `etcdutl snapshot restore --bump-revision` counts from the revision that `etcdutl snapshot
+//!   status` shows, which can be below the backup's revision.
+//! - Releases such as 3.5.1 load only the lease ids from 1 to 2^63 - 2. Generated ids are in that
+//!   range, but a client may choose others.
 
 use std::io::{self, Write};
 

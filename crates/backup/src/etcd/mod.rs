@@ -3,6 +3,13 @@
 //!
 //! A snapshot is a bbolt database, followed by its SHA-256. `bolt` handles the pages, and the
 //! other modules handle the content of the buckets.
+//!
+//! Equal data can have different hashes, for these reasons:
+//! - Until it restarts, etcd returns a cached hash for the revision of its last compaction.
+//! - If no key is live, etcd's hash changes while it compacts.
+//! - etcd may discard a put whose key the same transaction deleted, at the compacted revision.
+//! - An import drops the empty record that `etcdutl snapshot restore --bump-revision` leaves, and
+//!   detaches a key from a missing lease. It warns of both.
 
 mod bolt;
 mod directory;

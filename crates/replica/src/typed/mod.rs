@@ -38,6 +38,15 @@ use crate::state_machine::{
 /// implement [`OnDiskStateMachine`] instead.
 ///
 /// Only a command may change the state. To convert your data in a new version, add a command.
+///
+/// # Encoding
+///
+/// A command or a snapshot is refused if it cannot be decoded again, or has over 256 levels of
+/// nesting. A member whose snapshot is refused logs the reason, and its log keeps growing. Commands
+/// and replies must not contain `Some(None)` or `Some(())`, which would be decoded as `None`.
+///
+/// A state that serde encodes needs about four times its size in memory during a snapshot, and
+/// twice its size at a start.
 pub trait StateMachine: Snapshot + Send + 'static {
     /// A change of the state.
     type Command: Serialize + DeserializeOwned + Send;
@@ -54,6 +63,10 @@ pub trait StateMachine: Snapshot + Send + 'static {
     ///
     /// An old member stops at a field that it does not know. So give each new field of a command or
     /// the state the attribute `#[serde(default, skip_serializing_if = "…")]`.
+    ///
+    /// A member cannot see an unknown field behind serde's `flatten`, `tag` or `untagged`, or in or
+    /// after a map with compound keys. With such types, avoid `flatten`, and put
+    /// `#[serde(deny_unknown_fields)]` on all structs and enums from the first version on.
     const VERSION: u32 = 0;
 
     /// Applies a committed command.

@@ -22,6 +22,16 @@ use crate::state_machine::WriteSnapshot;
 ///
 /// The rules of [`StateMachine::apply`] hold here too, and only these methods may change the data.
 /// To change the schema, add a command.
+///
+/// # The database and the data directory
+///
+/// Each start compares the records with the log. A database that is empty, an old copy or another
+/// cluster's is rebuilt from the log or from a peer's snapshot. If all members have an old copy,
+/// none serves, so restore a backup of the node instead of copies of the database.
+///
+/// The start fails, and leaves the database unchanged, if the database has records but the data
+/// directory is empty, or if it has data but no records. Whenever an error advises an empty data
+/// directory, and before a restore, move the database away too.
 pub trait OnDiskStateMachine: Send + 'static {
     /// A change of the state.
     type Command: Serialize + DeserializeOwned + Send;
@@ -30,6 +40,9 @@ pub trait OnDiskStateMachine: Send + 'static {
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 
     /// An open transaction. Use `()` if the connection itself keeps track of it.
+    ///
+    /// If your database's transaction borrows it or is not `Send`, use a map of the pending writes.
+    /// `apply` then looks there first, and `commit` writes them all.
     type Transaction: Send;
 
     /// A failure of the local database, such as a full disk. It stops the member, unless it comes
@@ -79,6 +92,10 @@ pub trait OnDiskStateMachine: Send + 'static {
     /// a function that writes it on another thread, while further commands are applied.
     ///
     /// The snapshot may include the records or omit them.
+    ///
+    /// An open snapshot must not block [`Self::commit`]. If readers block the writer, copy the file
+    /// here instead. Both members keep the snapshot in their data directories for a while, so leave
+    /// space for one more copy of the state.
     fn snapshot(&self) -> Result<WriteSnapshot, Self::Error>;
 
     /// Replaces the whole state with a snapshot, in one transaction or by renaming a file. It need

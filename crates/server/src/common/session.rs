@@ -1,6 +1,6 @@
 //! The request and response headers of client sessions, shared by the gRPC and HTTP APIs.
 //!
-//! This file defines all of their names and values; `docs/using/guarantees.md#safe-retries`
+//! This file defines all of their names and values; `docs/reference/rest.md#sessions`
 //! documents them for clients.
 
 use http::HeaderMap;

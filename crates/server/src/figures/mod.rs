@@ -1,4 +1,4 @@
-//! A day of a member's main figures, in its memory (docs/operating/monitoring.md#health-checks).
+//! A day of a member's main figures, in its memory (docs/operating/monitoring.md#live-status).
 //!
 //! The member adds a [`Sample`] each second. The samples of ten seconds form a [`Point`]. The
 //! points of all members begin at the same times, so that a reader can combine them.

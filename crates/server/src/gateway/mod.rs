@@ -5,6 +5,9 @@
 //! - The conversion builds no tree of values, because a tree is many times larger than its text.
 //! - A large request is converted on a blocking thread, and a large response in pieces.
 //! - Dropping the response cancels the call.
+//!
+//! The header `Grpc-Metadata-NAME` becomes the metadata `NAME`, and `Grpc-Timeout` limits the call.
+//! The JSON of a request may be twice as large as its gRPC message. A larger one fails with 429.
 
 mod error;
 pub(crate) mod from_json;

@@ -25,7 +25,7 @@ const CONNECTION_BYTES: usize = 48 * 1024;
 /// The memory up to which connections receive twice their usual share.
 const DOUBLED_CONNECTIONS_BYTES_MAX: usize = 64 << 20;
 
-/// The memory that one member may use. docs/reference/limits.md#quota lists its shares.
+/// The memory that one member may use. Its methods return the shares of the buffers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Memory {
     bytes: u64,

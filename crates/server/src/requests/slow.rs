@@ -4,6 +4,10 @@
 //! line, if the request was slow.
 //!
 //! **Invariant:** a fast request does not lock the log.
+//!
+//! Streams, probes, and calls that wait for a lock or a message are not logged, because they last
+//! long by design. In a line, `result` is the gRPC code or the HTTP status, and `Canceled` means
+//! that the client stopped waiting. `suppressed` counts the lines that the rate limit has omitted.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -61,7 +61,9 @@ async fn until_users_are_out_of_reach(member: &LocalMember) -> ApiError {
 
     let fix = match &member.settings.dev_urls {
         Some(dev) => format!("to start the other members, run: {}", dev.start_command),
-        None => "start the other members".to_owned(),
+        None => {
+            "start the other members, or see docs/recovering/repair.md#lost-majority".to_owned()
+        }
     };
     let text = format!("this member runs, but has no leader, so it cannot check logins yet; {fix}");
     ApiError::unavailable(text).with_kind(ErrorKind::NoLeader)

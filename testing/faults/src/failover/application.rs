@@ -309,7 +309,7 @@ impl Application {
     }
 
     /// Returns the key that holds the lock. A retry has the same lease
-    /// (`docs/using/keys.md#locks`).
+    /// (`docs/reference/etcd.md`).
     async fn lock(&self, lease: i64, mut first: Option<usize>) -> Bytes {
         let request = LockRequest { name: self.key.clone(), lease };
         let lock = async |channel| LockClient::new(channel).lock(request.clone()).await;

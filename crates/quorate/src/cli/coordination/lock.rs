@@ -34,6 +34,10 @@ receive SIGTERM after 80% of the TTL and SIGKILL after 90%. If the key is delete
 SIGKILL at once. After a signal, the lock is held until all of them have exited. Ctrl-Z does not
 suspend them. If quorate itself is killed on Linux, they all receive SIGKILL.
 
+To survive an election, --ttl should be at least six election timeouts. The lock covers only the
+command's own run, so a script must wait for what it starts in the background. Signals cannot
+reach the processes of other users, such as those of sudo.
+
 Exit status: that of the command, 124 if the lock was not free in time, 125 if it was lost,
 126 or 127 if the command cannot start, 128+N after signal N, 1 for other errors.";
 

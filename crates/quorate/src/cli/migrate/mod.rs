@@ -42,6 +42,9 @@ Run the check for each member, because flags and certificates differ. It changes
 downloads one snapshot to a temporary file, which loads etcd as a backup does. If users are enabled,
 that needs the role root.
 
+With -w json, the result is ready, refused or incomplete, and sizes are in bytes. Each finding has
+a level, an area, a problem and a remedy, which may be null.
+
 Exit status: 0 if nothing would be refused, 1 if something would, 2 for a usage error, 3 if the
 check found no refusal but is incomplete.";
 

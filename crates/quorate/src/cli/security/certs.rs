@@ -212,7 +212,7 @@ impl Certs {
         let (name, hosts) = parse_member(member);
         Directory::open(&self.dir)?.add_member(&name, &hosts, lifetime)?;
 
-        let next = "Copy it to its host, and start the member with --join";
+        let next = "Copy it to its host, and add --join to the member's command";
         Ok(format!("Created {}. {next}:\n{}", self.folder(&name), self.serve_command(&name)))
     }
 

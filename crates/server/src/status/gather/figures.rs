@@ -1,5 +1,5 @@
 //! `GET /figures`: the main figures of the last day, for the whole cluster
-//! (docs/operating/monitoring.md#health-checks).
+//! (docs/operating/monitoring.md#live-status).
 
 use std::num::NonZeroU64;
 use std::ops::Range;

@@ -1,4 +1,4 @@
-//! The one decision about a cluster's health (docs/operating/monitoring.md#health-checks).
+//! The one decision about a cluster's health (docs/operating/monitoring.md#check-the-cluster).
 //!
 //! [`Verdict::of`] turns the members' statuses into findings. `doctor`, `status`, the dashboard and
 //! the record of events only show them. This file has the checks that compare members, and

@@ -184,7 +184,7 @@ fn the_quorum_follows_the_lost_members() {
     assert!(verdict.findings[0].remedy.starts_with("A majority still runs"), "{verdict:?}");
 
     cluster.members[2].status = None;
-    assert!(Verdict::of(&cluster).findings[0].remedy.contains("lost-majority.md"));
+    assert!(Verdict::of(&cluster).findings[0].remedy.contains("#lost-majority"));
     assert_eq!(Verdict::of(&cluster).health, Health::NoLeader);
     assert_eq!(causes(&cluster)[0], "1 of 3 voters are reachable. That is not a majority.");
 }
@@ -199,11 +199,11 @@ fn a_replaced_directory_is_named_instead_of_a_lost_majority() {
     status(&mut cluster, 1).is_learner = true;
     let verdict = Verdict::of(&cluster);
     assert!(verdict.findings[0].cause.contains("directory is in use at n1,"), "{verdict:?}");
-    assert!(!format!("{verdict:?}").contains("lost-majority.md"), "{verdict:?}");
+    assert!(!format!("{verdict:?}").contains("#lost-majority"), "{verdict:?}");
 
     // The report outlasts the connection, so it proves nothing about a member that has stopped.
     cluster.members[0].status = None;
-    assert!(Verdict::of(&cluster).findings[0].remedy.contains("lost-majority.md"));
+    assert!(Verdict::of(&cluster).findings[0].remedy.contains("#lost-majority"));
 }
 
 #[test]
