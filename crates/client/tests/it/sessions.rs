@@ -353,7 +353,7 @@ async fn an_expired_session_is_renewed_unless_an_attempt_is_unresolved() {
     assert_eq!(error.code(), Some(Code::FailedPrecondition));
 }
 
-/// Regression test: the client used to retry such a write at every member until the deadline.
+/// Every member would send the same reply, so a retry could only wait until the deadline.
 #[tokio::test]
 async fn an_undecodable_reply_is_not_retried() {
     let log = Arc::default();
