@@ -35,7 +35,8 @@ pub enum SalvageError {
     /// The member still runs.
     #[error(
         "the member of {0} is running. Use 'quorate snapshot save' instead, because its memory may \
-         have data that its disk has lost"
+         have data that its disk has lost. If it has restarted without a quorum, it cannot send a \
+         snapshot, so stop it and repeat this command"
     )]
     Running(PathBuf),
     /// The directory is too old for this release.

@@ -280,7 +280,8 @@ fn hint(error: &Error) -> Option<&'static str> {
         }
         Error::NotConnected { .. } => Some(
             "is a member running there? List all members in --endpoints or QUORATE_ENDPOINTS, or \
-             start a cluster with 'quorate dev'",
+             start a cluster with 'quorate dev'. If one does run, 'quorate doctor' shows why it \
+             does not answer",
         ),
         // The member has confirmed the write, and has named the remedy.
         Error::OutcomeUnknown { .. } if error.kind() == Some(ErrorKind::ReplyLost) => None,

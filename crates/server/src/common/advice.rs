@@ -33,13 +33,16 @@ pub fn explain_halt(halted: &Halted) -> String {
 pub(crate) fn explain_start(error: &StartError) -> String {
     let advice = match error {
         StartError::Join(JoinError::Unknown { .. }) => Some("Run 'quorate member add'"),
+        StartError::Join(JoinError::Unreachable { .. }) => Some(
+            "If most members have lost their data, see docs/recovering/repair.md#lost-majority",
+        ),
         StartError::Force(ForceError::Outranked { precedence, .. }) => Some(for_force(*precedence)),
         StartError::Force(ForceError::LeftBehind) => {
             Some("The setting is --force-new-cluster. See docs/recovering/repair.md#lost-majority")
         }
         StartError::Open(error) => for_replica(error),
         StartError::NoIdentity { .. } => Some(SALVAGE),
-        StartError::Join(JoinError::Unreachable { .. } | JoinError::Superseded { .. })
+        StartError::Join(JoinError::Superseded { .. })
         | StartError::Config(_)
         | StartError::Listen { .. }
         | StartError::OtherCluster { .. }
@@ -65,7 +68,7 @@ fn for_fatal(fatal: &Fatal) -> Option<&'static str> {
         }
         Fatal::SupersededByEtcd { .. } => Some("See docs/operating/from-etcd.md"),
         Fatal::Contradicted { .. } => Some("See docs/recovering/repair.md#split-cluster"),
-        Fatal::EntriesLost { .. } => Some("See docs/recovering/repair.md#split-cluster"),
+        Fatal::EntriesLost { .. } => Some("See docs/recovering/repair.md#an-old-copy-of-a-disk"),
         Fatal::Unmarked { cause, .. } => for_fatal(cause),
         Fatal::Read(_) | Fatal::Version(_) | Fatal::UnexpectedProposal { .. } => None,
     }

@@ -119,7 +119,7 @@ fn outcome(file: &Path, salvage: &quorate_backup::Salvage) -> Outcome {
     }
     lines.extend(missing.iter().map(|loss| format!("Missing: {loss}")));
     lines.extend(warnings.iter().map(|warning| format!("Warning: {warning}")));
-    lines.push("To restore it, see docs/recovering/repair.md#damaged-files".to_owned());
+    lines.push("To restore it, see docs/operating/backup.md#restore".to_owned());
 
     Outcome::new(None, lines)
         .field("file", file)
