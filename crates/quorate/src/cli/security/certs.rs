@@ -212,7 +212,8 @@ impl Certs {
         let (name, hosts) = parse_member(member);
         Directory::open(&self.dir)?.add_member(&name, &hosts, lifetime)?;
 
-        let next = "Copy it to its host, and add --join to the member's command";
+        let next =
+            "Copy it to its host, add the member to the cluster, and start it with that folder";
         Ok(format!("Created {}. {next}:\n{}", self.folder(&name), self.serve_command(&name)))
     }
 
