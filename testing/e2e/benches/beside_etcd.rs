@@ -1,6 +1,6 @@
 //! Compares three-member clusters of quorate and etcd under the same closed-loop load. Reports
-//! throughput, latency, and the CPU time of all members per operation. It prints the tables and
-//! the chart of `docs/benchmarks.md`.
+//! throughput, latency, and the CPU time of all members per operation. `docs/benchmarks.md` has
+//! its figures.
 //!
 //!     QUORATE_TEST_ETCD=/path/to/etcd cargo bench -p quorate-e2e --bench beside_etcd
 //!
