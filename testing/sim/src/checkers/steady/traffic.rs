@@ -98,8 +98,9 @@ impl<W: Workload> World<W> {
         let links = &mut steady.traffic.links;
         let may_probe = links[from][to].has_offered || links[to][from].has_offered;
 
-        // A member that waits for a snapshot cannot see that its proposals have been committed.
-        let needs_snapshot = links[to][from].has_offered;
+        // A member that waits for a snapshot, or for a lost value, applies nothing. So it cannot
+        // see that its proposals have been committed.
+        let cannot_apply = links[to][from].has_offered || 0 < steady.traffic.repairs[from];
 
         let link = &mut links[from][to];
         let is_repair = match &message.body {
@@ -112,7 +113,7 @@ impl<W: Workload> World<W> {
             }
             Body::Proposals(proposals) => {
                 let is_resent = (message.term, proposals.last) <= self.members[from].forwarded;
-                is_resent && !steady.traffic.has_rejected && !needs_snapshot
+                is_resent && !steady.traffic.has_rejected && !cannot_apply
             }
             Body::ProposalsRejected { reason: RejectReason::Overloaded } => {
                 let Settings { election_timeout, latency, .. } = self.schedule.settings;
