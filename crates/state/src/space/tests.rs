@@ -276,6 +276,26 @@ fn a_member_without_memory_stops_applying_only_for_work_that_frees_some() {
 }
 
 #[test]
+fn a_member_without_memory_drops_only_a_view_that_retains_compacted_history() {
+    for (resident, view_compacted, has_alarm, must_drop) in [
+        (480 * MIB, 6, false, true),
+        (470 * MIB, 6, false, false),
+        (480 * MIB, 7, false, false),
+        (480 * MIB, 6, true, false),
+    ] {
+        let mut space = sole_voter(CAPACITY, Sizes { compacted: 7, ..Sizes::default() });
+        space.on_resident(START, resident, 0);
+        if has_alarm {
+            let mut alarms = Alarms::default();
+            alarms.raise(2, Cause::Operator);
+            space.on_alarms(alarms);
+        }
+
+        assert_eq!(space.must_drop_view(view_compacted), must_drop, "{space:?}");
+    }
+}
+
+#[test]
 fn an_alarm_refuses_only_new_data_and_stops_no_member() {
     let mut space = sole_voter(CAPACITY, full(2 * CAPACITY));
     assert!(space.must_stop_applying());

@@ -253,6 +253,20 @@ impl Space {
         compacted < self.sizes.compacted && self.usages().into_iter().any(Usage::is_exceeded)
     }
 
+    /// Returns whether a view that retains the history from `compacted` onward must end at once.
+    ///
+    /// Apply never waits for a view, so the writes that other members have admitted keep adding to
+    /// that history. Without memory for them, the system would kill this member and its reader.
+    #[must_use]
+    pub fn must_drop_view(&self, compacted: i64) -> bool {
+        // During an alarm, no entry adds data, and the operator may need a backup most.
+        if !self.alarms.is_empty() {
+            return false;
+        }
+
+        compacted < self.sizes.compacted && self.resident_margin() == Some(0)
+    }
+
     /// Returns the amount of the compacted tombstones.
     #[must_use]
     pub fn tombstones(&self, now: Duration) -> Tombstones {

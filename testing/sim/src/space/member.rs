@@ -27,6 +27,9 @@ const PROGRAM_BYTES: u64 = 64 * MIB;
 /// The time between two measurements of the resident memory.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
 
+/// The time between two checks whether a backup must end, as in the server.
+const VIEW_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The backlog at which a member stops applying, in flushes.
 const BACKLOG_FLUSHES_MAX: u64 = 8;
 
@@ -60,8 +63,8 @@ enum Fault {
     Stall,
     /// A checkpoint retains the history, and flushes no further values.
     Checkpoint { _held: Checkpoint },
-    /// A backup or a long read retains the history.
-    Reader { _held: View },
+    /// A backup retains the history from the revision `compacted` onward.
+    Reader { _held: View, compacted: i64, check_at: Duration },
 }
 
 /// The step that the check of the quota waits for.
@@ -114,8 +117,14 @@ impl Member {
         self.fault = Some((Fault::Checkpoint { _held: self.state.checkpoint(&[]) }, until));
     }
 
-    pub(super) fn begin_read(&mut self, until: Duration) {
-        self.fault = Some((Fault::Reader { _held: self.state.store().reader().view() }, until));
+    pub(super) fn begin_read(&mut self, now: Duration, until: Duration) {
+        let reader = self.state.store().reader();
+        let fault = Fault::Reader {
+            _held: reader.view(),
+            compacted: self.sizes().compacted,
+            check_at: now + VIEW_INTERVAL,
+        };
+        self.fault = Some((fault, until));
     }
 
     /// Ends the fault, and frees the waste as a restart would.
@@ -149,6 +158,7 @@ impl Member {
     /// waited for its checkpoint to free memory.
     pub(super) fn apply(&mut self, now: Duration, log: &[Logged], has_leak: bool) -> bool {
         self.fault.take_if(|(_, until)| *until <= now);
+        self.maybe_drop_view(now);
 
         match self.fault {
             Some((Fault::Stall, _)) => return false,
@@ -173,6 +183,19 @@ impl Member {
 
         self.measure_state(now);
         false
+    }
+
+    /// Ends a backup for whose history the member has no memory.
+    fn maybe_drop_view(&mut self, now: Duration) {
+        let Some((Fault::Reader { compacted, check_at, .. }, _)) = &mut self.fault else { return };
+        if now < *check_at {
+            return;
+        }
+        *check_at = now + VIEW_INTERVAL;
+
+        if self.space.must_drop_view(*compacted) {
+            self.fault = None;
+        }
     }
 
     fn apply_entry(&mut self, logged: &Logged) {

@@ -148,7 +148,7 @@ impl Cluster<'_> {
         match self.random.below(3) {
             0 => member.stall(until),
             1 => member.begin_checkpoint(until),
-            _ => member.begin_read(until),
+            _ => member.begin_read(self.now, until),
         }
     }
 

@@ -277,7 +277,8 @@ impl Download {
             }
             () = overdue(&member, compacted, remaining_bytes) => {
                 tracing::warn!(
-                    "snapshot download aborted: the history that it retains exceeds the quota"
+                    "snapshot download aborted: the history that it retains exceeds the quota \
+                     or the member's memory"
                 );
             }
         }

@@ -1,4 +1,5 @@
-//! The end of backups and long reads, if the history that they retain delays the cluster's writes.
+//! The end of backups and long reads, if the history that they retain delays the cluster's writes,
+//! or would exhaust this member's memory.
 
 use std::time::Duration;
 
@@ -10,13 +11,18 @@ use crate::member::LocalMember;
 const FINISH_SECONDS: u64 = 30;
 
 /// Completes once a reader must drop its view, because the writes of the cluster wait for it and
-/// it is too slow to finish in time. `compacted` is the compacted revision of the view.
+/// it is too slow to finish in time, or because the member has no memory left. `compacted` is the
+/// compacted revision of the view.
 ///
 /// `left` returns the bytes that the client has yet to read, or `None` before the first byte.
 pub(crate) async fn overdue(member: &LocalMember, compacted: i64, left: impl Fn() -> Option<u64>) {
     let mut countdown = Countdown::default();
     loop {
         sleep(Duration::from_secs(1)).await;
+
+        if exhausts_memory(member, compacted) {
+            return;
+        }
 
         if !delays_writes(member, compacted) {
             countdown = Countdown::default();
@@ -35,7 +41,7 @@ pub(crate) async fn overdue(member: &LocalMember, compacted: i64, left: impl Fn(
 pub(crate) async fn until_delaying_writes(member: &LocalMember, compacted: i64) {
     loop {
         sleep(Duration::from_secs(1)).await;
-        if delays_writes(member, compacted) {
+        if delays_writes(member, compacted) || exhausts_memory(member, compacted) {
             return;
         }
     }
@@ -44,6 +50,11 @@ pub(crate) async fn until_delaying_writes(member: &LocalMember, compacted: i64) 
 /// Returns whether the writes wait for the history that a view retains from `compacted` onward.
 fn delays_writes(member: &LocalMember, compacted: i64) -> bool {
     member.data.space.with(|space| space.awaits_view(compacted))
+}
+
+/// Returns whether that history may grow no further, because the member is at its memory limit.
+fn exhausts_memory(member: &LocalMember, compacted: i64) -> bool {
+    member.data.space.with(|space| space.must_drop_view(compacted))
 }
 
 /// The progress of a reader since the writes began to wait for it.
