@@ -24,7 +24,8 @@ use crate::member::{Call, LocalMember};
 
 /// The error for a read whose view retains the history that the writes need to be freed.
 const DELAYS_WRITES: &str = "quorate: the read was aborted, because the history that it retains \
-                             exceeds the quota or the member's memory; retry, or request fewer keys";
+                             exceeds the quota or the member's memory; retry, or request fewer \
+                             keys";
 
 /// Runs a read that is estimated to be short. Returns `None` if it turns out to be long.
 pub(super) fn try_inline<T>(reader: &Reader, read: impl FnOnce(&Reader) -> T) -> Option<T> {
