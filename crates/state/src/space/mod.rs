@@ -33,7 +33,7 @@ pub use self::resident::PURGE_TIME;
 use self::resident::{Resident, Sample};
 use self::throttle::Pauses;
 pub use self::throttle::{
-    Gate, Obstacles, PAUSE, Refusal, Tombstones, Verdict, WAIT_MAX, WriteSize,
+    Gate, Obstacles, PAUSE, Refusal, Tombstones, VIEW_CHECK_INTERVAL, Verdict, WAIT_MAX, WriteSize,
 };
 pub(crate) use self::throttle::{growth_max, is_backlog_full};
 #[cfg(test)]

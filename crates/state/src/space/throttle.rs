@@ -24,6 +24,10 @@ pub const PAUSE: Duration = Duration::from_millis(500);
 /// The longest time for which writes wait while nothing is freed.
 pub const WAIT_MAX: Duration = Duration::from_secs(60);
 
+/// The time between two calls of [`Space::must_drop_view`] for one view. Within a second, the other
+/// members' writes could use up all the memory that is left.
+pub const VIEW_CHECK_INTERVAL: Duration = Duration::from_millis(100);
+
 /// The longest time for which writes wait for tombstones. A slow backup may retain them for much
 /// longer, and must then not stop the writes of a member that still has memory.
 const TOMBSTONES_WAIT_MAX: Duration = Duration::from_secs(10);

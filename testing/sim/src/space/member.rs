@@ -8,7 +8,8 @@ use quorate_proto::etcdserverpb::CompactionRequest;
 use quorate_raft::{Index, Term};
 use quorate_replica::{Checkpoint, Command, RawStateMachine, ReplyMode};
 use quorate_state::space::{
-    HostResources, MemoryLimit, Obstacles, PURGE_TIME, Resource, Sizes, Space, Verdict, WriteSize,
+    HostResources, MemoryLimit, Obstacles, PURGE_TIME, Resource, Sizes, Space, VIEW_CHECK_INTERVAL,
+    Verdict, WriteSize,
 };
 use quorate_state::tasks::{AutoCompaction, Context, Event, QuotaCheck, Step, Task};
 use quorate_state::{Operation, ServerState};
@@ -26,9 +27,6 @@ const PROGRAM_BYTES: u64 = 64 * MIB;
 
 /// The time between two measurements of the resident memory.
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-
-/// The time between two checks whether a backup must end, as in the server.
-const VIEW_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The backlog at which a member stops applying, in flushes.
 const BACKLOG_FLUSHES_MAX: u64 = 8;
@@ -122,7 +120,7 @@ impl Member {
         let fault = Fault::Reader {
             _held: reader.view(),
             compacted: self.sizes().compacted,
-            check_at: now + VIEW_INTERVAL,
+            check_at: now + VIEW_CHECK_INTERVAL,
         };
         self.fault = Some((fault, until));
     }
@@ -191,7 +189,7 @@ impl Member {
         if now < *check_at {
             return;
         }
-        *check_at = now + VIEW_INTERVAL;
+        *check_at = now + VIEW_CHECK_INTERVAL;
 
         if self.space.must_drop_view(*compacted) {
             self.fault = None;

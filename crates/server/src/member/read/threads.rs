@@ -19,7 +19,7 @@ use crate::common::Error;
 use crate::limits::inline::{
     INLINE_BLOCK_BYTES_MAX, INLINE_VALUE_BYTES_MAX, INTERRUPT_STEPS, ThreadWork, spend_steps,
 };
-use crate::member::space::readers::until_delaying_writes;
+use crate::member::space::readers::read_overdue;
 use crate::member::{Call, LocalMember};
 
 /// The error for a read whose view retains the history that the writes need to be freed.
@@ -89,7 +89,7 @@ impl LocalMember {
         let until_overdue = move |compacted: i64| {
             let member = member.clone();
             async move {
-                until_delaying_writes(&member, compacted).await;
+                read_overdue(&member, compacted).await;
                 Error::Unavailable(DELAYS_WRITES.into())
             }
         };

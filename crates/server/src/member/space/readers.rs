@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use quorate_state::space::VIEW_CHECK_INTERVAL;
 use tokio::time::sleep;
 
 use crate::member::LocalMember;
@@ -16,13 +17,17 @@ const FINISH_SECONDS: u64 = 30;
 ///
 /// `left` returns the bytes that the client has yet to read, or `None` before the first byte.
 pub(crate) async fn overdue(member: &LocalMember, compacted: i64, left: impl Fn() -> Option<u64>) {
+    tokio::select! {
+        () = until_too_slow(member, compacted, left) => {}
+        () = until_memory_exhausted(member, compacted) => {}
+    }
+}
+
+/// Completes once the writes wait for a reader that cannot finish in time.
+async fn until_too_slow(member: &LocalMember, compacted: i64, left: impl Fn() -> Option<u64>) {
     let mut countdown = Countdown::default();
     loop {
         sleep(Duration::from_secs(1)).await;
-
-        if exhausts_memory(member, compacted) {
-            return;
-        }
 
         if !delays_writes(member, compacted) {
             countdown = Countdown::default();
@@ -37,11 +42,29 @@ pub(crate) async fn overdue(member: &LocalMember, compacted: i64, left: impl Fn(
     }
 }
 
-/// Completes once the writes wait for the view of a read, which cannot report its progress.
-pub(crate) async fn until_delaying_writes(member: &LocalMember, compacted: i64) {
+/// Works like [`overdue`] for a read, which cannot report its progress, and so gets no extra time.
+pub(crate) async fn read_overdue(member: &LocalMember, compacted: i64) {
+    tokio::select! {
+        () = until_delaying_writes(member, compacted) => {}
+        () = until_memory_exhausted(member, compacted) => {}
+    }
+}
+
+/// Completes once the writes wait for the history that a view retains.
+async fn until_delaying_writes(member: &LocalMember, compacted: i64) {
     loop {
         sleep(Duration::from_secs(1)).await;
-        if delays_writes(member, compacted) || exhausts_memory(member, compacted) {
+        if delays_writes(member, compacted) {
+            return;
+        }
+    }
+}
+
+/// Completes once the member has no memory left for the history that a view retains.
+async fn until_memory_exhausted(member: &LocalMember, compacted: i64) {
+    loop {
+        sleep(VIEW_CHECK_INTERVAL).await;
+        if member.data.space.with(|space| space.must_drop_view(compacted)) {
             return;
         }
     }
@@ -50,11 +73,6 @@ pub(crate) async fn until_delaying_writes(member: &LocalMember, compacted: i64) 
 /// Returns whether the writes wait for the history that a view retains from `compacted` onward.
 fn delays_writes(member: &LocalMember, compacted: i64) -> bool {
     member.data.space.with(|space| space.awaits_view(compacted))
-}
-
-/// Returns whether that history may grow no further, because the member is at its memory limit.
-fn exhausts_memory(member: &LocalMember, compacted: i64) -> bool {
-    member.data.space.with(|space| space.must_drop_view(compacted))
 }
 
 /// The progress of a reader since the writes began to wait for it.
