@@ -414,4 +414,34 @@ mod tests {
 
         assert_eq!(reopened.status(), Some(last));
     }
+
+    /// A database that no member has written to.
+    struct Unused {
+        has_data: bool,
+    }
+
+    impl Database for Unused {
+        fn commit(&mut self, _: Record<'_>) {
+            panic!("opening a database must not write to it");
+        }
+
+        fn records(&self) -> io::Result<Vec<Vec<u8>>> {
+            Ok(Vec::new())
+        }
+
+        fn has_data(&self) -> io::Result<bool> {
+            Ok(self.has_data)
+        }
+
+        fn sync(&mut self) {}
+    }
+
+    #[test]
+    fn a_database_without_records_has_other_data_only_if_it_is_not_empty() {
+        for has_data in [false, true] {
+            let journal = Journal::open(&Unused { has_data }).unwrap();
+
+            assert_eq!(journal.status().unwrap().has_other_data, has_data);
+        }
+    }
 }
