@@ -303,6 +303,12 @@ mod tests {
     const FORK: Fork = Fork { index: Index::new(8), cluster: 0xabc };
 
     #[test]
+    fn a_continued_member_counts_as_restored() {
+        assert!(!members().is_restored());
+        assert!(members().continued(&[]).is_restored());
+    }
+
+    #[test]
     fn a_restored_cluster_continues_its_restore_until_it_is_forced_from_a_survivor() {
         let restored = Members::default().restored([1]);
         let forced_at = |index| {
