@@ -87,6 +87,17 @@ fn a_new_leader_ends_a_lease_at_its_deadline() {
 }
 
 #[test]
+fn a_reader_sees_a_deadline_only_until_its_lease_ends() {
+    let mut fixture = with_deadline();
+    let reader = fixture.store.reader();
+    assert_eq!(reader.first_deadline(), Some(at(DEADLINE)));
+
+    let lessor = elect(&fixture, 1, Some(DEADLINE));
+    end(&mut fixture, &lessor);
+    assert_eq!(reader.first_deadline(), None);
+}
+
+#[test]
 fn a_lease_without_a_deadline_gets_its_whole_time_again() {
     let mut fixture = Fixture::new();
     grant(&mut fixture, None);
