@@ -7,9 +7,12 @@ import signal
 import socket
 import sys
 import threading
+from types import SimpleNamespace
 
 import pytest
-from members import TIMEOUT
+import uvloop
+from loops import in_loop
+from members import TIMEOUT, free_ports
 
 from quorate import Cluster
 from quorate._runtime import Address, Request, Unsent
@@ -21,12 +24,15 @@ OK = b"HTTP/1.1 200 OK\r\nETag: 7 \r\n"
 WHOLE = OK + b"Content-Length: 4\r\n\r\nbody"
 CHUNKED = OK + b"Transfer-Encoding: chunked\r\n\r\n"
 GET = Request("GET", "/", TIMEOUT, {})
+NAME = Address("members.test", 2379, None)
 
 #: Valid responses, whether the sender then closes its connection, and whether that is reused.
 VALID = {
     "length": (WHOLE, False, True),
     "chunks": (CHUNKED + b"1\r\nb\r\n3;x=y\r\nody\r\n0\r\nTrailer: t\r\n\r\n", False, True),
     "interim": (b"HTTP/1.1 100 Continue\r\n\r\n" + WHOLE, False, True),
+    "hints": (b"HTTP/1.1 103 Early Hints\r\nLink: </a>\r\n\r\n" + WHOLE, False, True),
+    "trailer": (CHUNKED + b"4\r\nbody\r\n0\r\nETag: 8\r\n\r\n", False, True),
     "last": (OK + b"Connection: Close\r\nContent-Length: 4\r\n\r\nbody", False, False),
     "1.0": (WHOLE.replace(b"1.1", b"1.0"), False, False),
     "no length": (OK + b"\r\nbody", True, False),
@@ -82,14 +88,15 @@ def server():
         yield server
 
 
-@pytest.fixture(params=["blocking", "asyncio"])
+@pytest.fixture(params=["blocking", "asyncio", "uvloop"])
 def driver(request):
     """A runtime, and the function that completes its coroutines."""
     if request.param == "blocking":
         with contextlib.closing(BlockingRuntime()) as runtime:
             yield runtime, run
     else:
-        with asyncio.Runner() as runner:
+        new_loop = uvloop.new_event_loop if request.param == "uvloop" else None
+        with asyncio.Runner(loop_factory=new_loop) as runner:
             yield AsyncRuntime(), runner.run
 
 
@@ -121,6 +128,25 @@ def test_a_response_may_arrive_byte_by_byte(name):
     assert (reader.status, reader.headers["etag"], reader.take_body()) == (200, "7", b"body")
 
 
+@pytest.mark.parametrize("name", VALID)
+def test_a_response_may_be_split_anywhere(name):
+    data, *_ = VALID[name]
+    for position in range(1, len(data)):
+        reader = Reader()
+        reader.feed(data[:position])
+        reader.feed(data[position:])
+        assert not {"link", "trailer"} & reader.headers.keys()
+        assert (reader.status, reader.headers["etag"], reader.take_body()) == (200, "7", b"body")
+
+
+def test_the_headers_have_a_limit():
+    reader = Reader()
+    reader.feed(OK)
+    with pytest.raises(OSError, match="exceed 100 KiB"):
+        for _ in range(200):
+            reader.feed(b"Name: " + b"x" * 1000 + b"\r\n")
+
+
 @pytest.mark.parametrize(
     "data", [b"", OK, WHOLE[:-1], CHUNKED + b"4\r\nbody\r\n", b"SSH-2.0\r\n", WHOLE + WHOLE]
 )
@@ -141,6 +167,94 @@ def test_a_timeout_closes_the_connection(driver, server):
         complete(runtime.send(server.address, Request("GET", "/", 0.05, {})))
     assert complete(runtime.send(server.address, GET)).data == b"body"
     assert server.ended.get(timeout=TIMEOUT) is server.connections[0]
+
+
+def test_a_timeout_retires_the_idle_connections(driver, server):
+    runtime, complete = driver
+
+    async def fill_pool():
+        sends = [runtime.spawn(lambda: runtime.send(server.address, GET), "") for _ in range(3)]
+        for _ in sends:
+            while server.heard.empty():
+                await runtime.sleep(0.002)
+            server.heard.get()
+
+        for connection in server.connections:
+            connection.sendall(WHOLE)
+        for send in sends:
+            await send.result()
+
+    server.script = [(b"", False)] * 4 + [(WHOLE, False)]
+    complete(fill_pool())
+    with pytest.raises(TimeoutError):
+        complete(runtime.send(server.address, Request("GET", "/", 0.05, {})))
+    server.heard.get(timeout=TIMEOUT)
+
+    assert complete(runtime.send(server.address, GET)).data == b"body"
+    assert len(server.connections) == 4
+
+
+@pytest.fixture
+def resolver(monkeypatch):
+    """The resolver of the name `members.test`, which answers while its event is set."""
+    resolver = SimpleNamespace(ports=[], questions=0, answers=threading.Event())
+    resolver.answers.set()
+    real = socket.getaddrinfo
+
+    def answer(host, *arguments, **options):
+        if host != "members.test":
+            return real(host, *arguments, **options)
+        resolver.questions += 1
+        assert resolver.answers.wait(TIMEOUT)
+        return [real("127.0.0.1", port, type=socket.SOCK_STREAM)[0] for port in resolver.ports]
+
+    async def answer_in_uvloop(_loop, *arguments, **options):
+        return await asyncio.to_thread(answer, *arguments, **options)
+
+    monkeypatch.setattr(socket, "getaddrinfo", answer)
+    monkeypatch.setattr(uvloop.Loop, "getaddrinfo", answer_in_uvloop)
+    return resolver
+
+
+@pytest.mark.parametrize(
+    "failure", [(b"", False), (b"", True), (WHOLE.replace(b"200", b"503"), False)]
+)
+def test_the_failed_address_of_a_name_is_tried_last(driver, server, resolver, failure):
+    runtime, complete = driver
+    server.script = [(WHOLE, True)] * 2
+
+    with contextlib.closing(Server()) as bad:
+        bad.script = [failure]
+        resolver.ports = [bad.address.port, server.address.port]
+        with contextlib.suppress(OSError):
+            complete(runtime.send(NAME, Request("GET", "/", 0.5, {})))
+
+        for _ in range(2):
+            assert complete(runtime.send(NAME, GET)).status == 200
+            server.ended.get(timeout=TIMEOUT)
+        assert len(bad.connections) == 1
+
+
+def test_a_name_needs_only_one_address_that_accepts(driver, server, resolver):
+    runtime, complete = driver
+    server.script = [(WHOLE, False)]
+    resolver.ports = [*free_ports(1), server.address.port]
+    assert complete(runtime.send(NAME, GET)).data == b"body"
+
+
+@in_loop
+async def test_all_tasks_share_a_look_up_that_outlasts_their_timeouts(server, resolver):
+    runtime = AsyncRuntime()
+    server.script = [(WHOLE, False)]
+    resolver.ports = [server.address.port]
+    resolver.answers.clear()
+
+    sends = [runtime.send(NAME, Request("GET", "/", 0.01, {})) for _ in range(50)]
+    for error in await asyncio.gather(*sends, return_exceptions=True):
+        assert isinstance(error, Unsent) and "look-up of 'members.test'" in str(error)
+
+    resolver.answers.set()
+    assert (await runtime.send(NAME, GET)).data == b"body" and resolver.questions == 1
 
 
 def test_ctrl_c_closes_the_connection(driver, server):

@@ -19,9 +19,6 @@ type Work[T] = Callable[[], Coroutine[Any, Any, T]]
 #: The source of the latest TLS settings.
 type TlsSource = Callable[[], SSLContext]
 
-#: The connection timeout.
-CONNECT_SECONDS = 2.0
-
 
 def check_seconds(name: str, seconds: float) -> float:
     """Returns the argument ``name`` unchanged, unless it is not a number."""

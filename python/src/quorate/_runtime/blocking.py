@@ -25,7 +25,7 @@ class BlockingRuntime:
     """A runtime whose coroutines block their thread."""
 
     def __init__(self) -> None:
-        self._pool = Pool(sockets.connect)
+        self._pool = Pool(sockets.Network())
         # Nobody closes a cluster that a process pool has unpickled for one task.
         weakref.finalize(self, self._pool.close)
 

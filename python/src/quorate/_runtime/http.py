@@ -13,6 +13,10 @@ _TARGET = re.compile(r"/[!-~]*")
 _HEADER = re.compile(r"[\w-]+: [ -~]*", re.ASCII)
 #: The characters that have a meaning in a target, and so are not escaped again.
 _DELIMITERS = "%/?:@!$&'()*+,;="
+#: The empty line after the headers.
+_HEAD_END = b"\r\n\r\n"
+#: The most bytes that may precede the body of a response.
+_HEAD_BYTES_MAX = 100 * 1024
 
 
 def encode(address: Address, request: Request) -> bytes:
@@ -78,6 +82,9 @@ class Reader:
         self.is_complete = False
         self._body: list[bytes] = []
         self._mark = _Mark.BEGIN
+        self._head_bytes = 0
+        #: The last bytes of an incomplete head, which may be a part of its end.
+        self._head_tail = b""
         self._raw_headers: dict[bytes, bytes] = {}
         self._events: list[bytes | _Mark] = []
         self._parser = httptools.HttpResponseParser(_Callbacks(self._raw_headers, self._events))
@@ -88,6 +95,44 @@ class Reader:
             self._on_close()
             return
 
+        # The parser reports trailers and the headers of interim responses like all others. So it
+        # gets one head at a time, after which its headers are taken or discarded.
+        while data and not self.status:
+            length = self._head_length(data)
+            self._parse(data[:length])
+            data = data[length:]
+        if data:
+            self._parse(data)
+
+    def take_body(self) -> bytes:
+        """Returns the part of the body that has arrived since the last call."""
+        body = b"".join(self._body)
+        self._body.clear()
+        return body
+
+    def can_reuse_connection(self) -> bool:
+        """Returns whether the response has ended, and the other side accepts another request."""
+        is_last = "close" in self.headers.get("connection", "").lower()
+        return self._mark is _Mark.END and not is_last and self._parser.get_http_version() == "1.1"
+
+    def _head_length(self, data: bytes) -> int:
+        """Returns the number of the next bytes that belong to the current head."""
+        tail = self._head_tail
+        searched = tail + data
+        end = searched.find(_HEAD_END)
+        if end < 0:
+            self._head_tail = searched[-len(_HEAD_END) :]
+            length = len(data)
+        else:
+            self._head_tail = b""
+            length = end + len(_HEAD_END) - len(tail)
+
+        self._head_bytes += length
+        if self._head_bytes > _HEAD_BYTES_MAX:
+            raise OSError(f"the headers of the response exceed {_HEAD_BYTES_MAX // 1024} KiB")
+        return length
+
+    def _parse(self, data: bytes) -> None:
         try:
             self._parser.feed_data(data)
         except (httptools.HttpParserError, httptools.HttpParserUpgrade) as error:
@@ -106,21 +151,11 @@ class Reader:
             self._on_headers()
         self.is_complete = self.status != 0 and self._mark is _Mark.END
 
-    def take_body(self) -> bytes:
-        """Returns the part of the body that has arrived since the last call."""
-        body = b"".join(self._body)
-        self._body.clear()
-        return body
-
-    def can_reuse_connection(self) -> bool:
-        """Returns whether the response has ended, and the other side accepts another request."""
-        is_last = "close" in self.headers.get("connection", "").lower()
-        return self._mark is _Mark.END and not is_last and self._parser.get_http_version() == "1.1"
-
     def _on_headers(self) -> None:
         # A proxy may send interim responses, such as "100 Continue", before the real one.
         status = self._parser.get_status_code()
         if status < 200:
+            self._raw_headers.clear()
             return
 
         self.status = status

@@ -4,27 +4,35 @@ import contextlib
 import socket
 
 from . import Address, Request
+from .connect import Target, resolve
 from .pool import is_readable
 
 #: The size of one read.
 _READ_BYTES = 64 * 1024
 
 
-async def connect(address: Address, seconds: float) -> Connection:
-    """Opens a connection, and completes its TLS handshake."""
-    context = address.tls() if address.tls else None
-    opened = socket.create_connection((address.host, address.port), seconds)
-    try:
-        opened.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-        if context is not None:
-            opened = context.wrap_socket(
-                opened, server_hostname=address.certified_name, do_handshake_on_connect=False
-            )
-            opened.do_handshake()
-    except BaseException:
-        opened.close()
-        raise
-    return Connection(opened)
+class Network:
+    """The system's resolver and sockets."""
+
+    async def look_up(self, address: Address, seconds: float) -> list[Target]:
+        # The resolver has its own timeouts, and nothing can interrupt it.
+        return resolve(address)
+
+    async def connect(self, address: Address, target: Target, seconds: float) -> Connection:
+        context = address.tls() if address.tls else None
+        opened = target.new_socket()
+        try:
+            opened.settimeout(seconds)
+            opened.connect(target.address)
+            if context is not None:
+                opened = context.wrap_socket(
+                    opened, server_hostname=address.certified_name, do_handshake_on_connect=False
+                )
+                opened.do_handshake()
+        except BaseException:
+            opened.close()
+            raise
+        return Connection(opened)
 
 
 class Connection:

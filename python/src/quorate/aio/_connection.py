@@ -2,49 +2,103 @@
 
 import asyncio
 import math
+import socket
 from collections.abc import AsyncGenerator
 from typing import Any, cast
 
-from .._runtime import Address, Request
+from .._runtime import Address, Deadline, Request, Unsent
+from .._runtime.connect import Target, targets_of
 from .._runtime.pool import is_readable
 
-#: The time after which an idle connection is not reused, because a firewall may have dropped it.
-_IDLE_SECONDS = 15.0
-#: The delay before the next address of a host name is tried too (RFC 8305).
-_NEXT_ADDRESS_SECONDS = 0.25
+#: The time for which the result of a look-up is used. A retry can then use a result that has
+#: arrived after the timeout of the first attempt.
+_LOOK_UP_KEPT_SECONDS = 5.0
 
 
-class Connector:
+class Network:
     """Opens the connections of one event loop. They end with that loop, or with this object."""
 
     def __init__(self, cleanups: set[asyncio.Task[Any]]) -> None:
         self._open: set[Connection] = set()
         self._guard = _close_with_loop(self._open, cleanups)
         self._is_guarded = False
+        self._look_ups: dict[Address, _LookUp] = {}
 
-    async def connect(self, address: Address, seconds: float) -> Connection:
-        """Opens a connection, and completes its TLS handshake."""
+    async def look_up(self, address: Address, seconds: float) -> list[Target]:
+        deadline = Deadline(seconds)
+        while True:
+            look_up = self._look_ups.get(address)
+            if look_up is None or look_up.is_outdated():
+                look_up = self._look_ups[address] = _LookUp(address)
+
+            # This wait does not cancel the task, which all callers share.
+            await asyncio.wait([look_up.task], timeout=deadline.left())
+            if not look_up.task.done():
+                raise Unsent(f"the look-up of {address.host!r} timed out; check the resolver")
+
+            # The end of `asyncio.run` cancels the task, but a cleanup may still need to connect.
+            if not look_up.task.cancelled():
+                return look_up.result()
+
+    async def connect(self, address: Address, target: Target, seconds: float) -> Connection:
         if not self._is_guarded:
             self._is_guarded = True
             await anext(self._guard)
 
         context = address.tls() if address.tls else None
-        is_name = ":" not in address.host and not address.host.replace(".", "").isdigit()
         connection = Connection(self._open)
         try:
             async with asyncio.timeout(seconds):
                 await asyncio.get_running_loop().create_connection(
                     lambda: connection,
-                    address.host,
-                    address.port,
+                    sock=await _connect_socket(target),
                     ssl=context,
                     server_hostname=address.certified_name if context else None,
-                    happy_eyeballs_delay=_NEXT_ADDRESS_SECONDS if is_name else None,
                 )
         except BaseException:
             connection.close()
             raise
         return connection
+
+
+class _LookUp:
+    """One question to the resolver, which outlasts the timeouts of its callers."""
+
+    def __init__(self, address: Address) -> None:
+        self.task = asyncio.create_task(self._ask(address), name="quorate-look-up")
+        self._kept = Deadline(0)
+
+    def is_outdated(self) -> bool:
+        """Returns whether the look-up has failed, or its result is too old."""
+        return self.task.done() and self._kept.left() <= 0
+
+    def result(self) -> list[Target]:
+        found = self.task.result()
+        if isinstance(found, OSError):
+            raise Unsent(f"cannot connect: {found}") from found
+        return found
+
+    async def _ask(self, address: Address) -> list[Target] | OSError:
+        loop = asyncio.get_running_loop()
+        try:
+            found = await loop.getaddrinfo(address.host, address.port, type=socket.SOCK_STREAM)
+        except OSError as error:
+            # The loop would log the exception of a task whose callers have all left.
+            return error
+
+        self._kept = Deadline(_LOOK_UP_KEPT_SECONDS)
+        return targets_of(found)
+
+
+async def _connect_socket(target: Target) -> socket.socket:
+    opened = target.new_socket()
+    try:
+        opened.setblocking(False)
+        await asyncio.get_running_loop().sock_connect(opened, target.address)
+    except BaseException:
+        opened.close()
+        raise
+    return opened
 
 
 async def _close_with_loop(
@@ -75,7 +129,6 @@ class Connection(asyncio.Protocol):
         self._error: Exception | None = None
         self._waiter: asyncio.Future[None] | None = None
         self._descriptor = -1
-        self._used_at = 0.0
         self._read_seconds = 0.0
         self._deadline = math.inf
 
@@ -116,7 +169,6 @@ class Connection(asyncio.Protocol):
             self._received.clear()
             if is_paused and self in self._opened:
                 self._transport.resume_reading()
-            self._used_at = self._loop.time()
             return data
 
         if self in self._opened:
@@ -127,8 +179,6 @@ class Connection(asyncio.Protocol):
 
     def is_usable(self) -> bool:
         if self not in self._opened or self._transport.is_closing():
-            return False
-        if self._loop.time() - self._used_at > _IDLE_SECONDS:
             return False
 
         # A member may have refused a large request before all of it was sent.

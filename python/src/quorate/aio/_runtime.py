@@ -12,7 +12,7 @@ from typing import Any
 
 from .._runtime import Address, Deadline, Request, Response, Signal, Work
 from .._runtime.pool import Pool
-from ._connection import Connector
+from ._connection import Network
 
 #: All running tasks, because the event loop has only weak references to them.
 _TASKS: set[asyncio.Task[Any]] = set()
@@ -66,7 +66,7 @@ class AsyncRuntime:
     async def send(self, address: Address, request: Request) -> Response:
         loop = asyncio.get_running_loop()
         if self._pool is None or self._loop is not loop:
-            self._pool = Pool(Connector(self.cleanups).connect)
+            self._pool = Pool(Network(self.cleanups))
             self._loop = loop
         return await self._pool.send(address, request)
 
