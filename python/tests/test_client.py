@@ -106,6 +106,21 @@ def fakes(
             member.stop()
 
 
+def test_a_batch_shrinks_if_a_proxy_refuses_its_size() -> None:
+    page: Response = (413, {"content-type": "text/html"}, b"<h1>Too Large</h1>")
+    with fakes([page, page, DONE]) as ([member], d):
+        with pytest.raises(Refused, match="client_max_body_size"):
+            d["a"] = "1"
+        d.update({"a": "1", "b": "2"}, atomic=False)
+        assert len(member.heard) == 4
+
+
+def test_a_compressed_response_names_its_encoding() -> None:
+    with fakes([(200, {"content-encoding": "gzip"}, b"\x1f\x8b")]) as (_, d):
+        with pytest.raises(QuorateError, match="Content-Encoding 'gzip'"):
+            d["a"]
+
+
 def test_all_attempts_of_a_change_carry_the_same_number() -> None:
     with fakes([HANG_UP, BUSY, (429, {}, {}), DONE]) as ([member], d):
         d["a"] = "1"

@@ -110,6 +110,32 @@ def test_tokens_are_renewed_and_permissions_apply(secured: Secured) -> None:
                 changes.poll(TIMEOUT)
 
 
+def test_a_ca_needs_no_key_usage(program: Path, tmp_path: Path) -> None:
+    """The members accept such a CA, which a plain ``openssl req -x509`` writes."""
+    (tmp_path / "empty.cnf").touch()
+    create = "openssl req -config empty.cnf -x509 -newkey ed25519 -nodes"
+    for options in [
+        "-subj /CN=ca -keyout ca.key -out ca.crt -addext basicConstraints=CA:true",
+        "-subj /CN=n1 -keyout n1.key -out n1.crt -addext subjectAltName=IP:127.0.0.1 "
+        "-CA ca.crt -CAkey ca.key",
+    ]:
+        subprocess.run(f"{create} {options}".split(), cwd=tmp_path, check=True)
+
+    client, peer = free_ports(2)
+    command = [str(program), "serve", f"--data-dir={tmp_path / 'data'}"]
+    command += [f"--cert-file={tmp_path / 'n1.crt'}", f"--key-file={tmp_path / 'n1.key'}"]
+    command += [f"--listen-client-urls=https://127.0.0.1:{client}"]
+    command += [f"--listen-peer-urls=http://127.0.0.1:{peer}"]
+    member = Member(command, client, tmp_path / "output.txt")
+    member.start()
+    try:
+        member.wait_until_ready()
+        with Cluster(member.endpoint, timeout=TIMEOUT, cacert=tmp_path / "ca.crt") as cluster:
+            assert "k" not in DistDict(cluster)
+    finally:
+        member.kill()
+
+
 def test_refusals_have_their_own_errors(secured: Secured) -> None:
     root, other = secured.pki / "root", secured.pki / "../other/root"
     cases: Any = [

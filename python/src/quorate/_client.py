@@ -438,9 +438,18 @@ def _body(response: Response, endpoint: Endpoint) -> dict[str, Any]:
         body = None
     if isinstance(body, dict):
         return body
+
+    # A proxy returns its own errors as a page.
     if response.status in RETRYABLE:
-        # A proxy may return an error that is not JSON.
         return {"error": f"status {response.status}"}
+    if response.status == 413:
+        return {"error": f"the request is too large for the proxy at {endpoint.text}"}
+
+    if (encoding := response.headers.get("content-encoding", "identity")) != "identity":
+        raise QuorateError(
+            f"{endpoint.text} returned a response with Content-Encoding {encoding!r}, although "
+            "the request refused compression; turn that off in the proxy"
+        )
     raise QuorateError(
         f"{endpoint.text} returned status {response.status} and no JSON; is it a client address "
         "of quorate?"

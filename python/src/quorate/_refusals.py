@@ -40,7 +40,7 @@ _LIMITS = {
 }
 _SIZE_LIMIT = (
     "the call is too large, and one write has at most the members' --max-request-bytes "
-    "(default 1.5 MiB)"
+    "(default 1.5 MiB), or less behind a proxy (client_max_body_size in nginx)"
 )
 
 

@@ -76,6 +76,8 @@ class Tls:
         context = ssl.create_default_context(cafile=cacert)
         context.minimum_version = ssl.TLSVersion.TLSv1_2
         context.hostname_checks_common_name = False
+        # The members accept what the strict checks refuse, such as a CA without a key usage.
+        context.verify_flags &= ~ssl.VERIFY_X509_STRICT
         context.set_alpn_protocols(["http/1.1"])
         if cert:
             context.load_cert_chain(cert, key, password=_reject_encrypted_key)
