@@ -126,6 +126,12 @@ def version():
     return next(number for name, number in crates() if name == "quorate")
 
 
+def python_version() -> str:
+    """Returns the version as the names of wheels spell it: 0.6.0-rc.1 is 0.6.0rc1 (PEP 440)."""
+    release, _, suffix = version().partition("-")
+    return release + suffix.replace(".", "").replace("alpha", "a").replace("beta", "b")
+
+
 def repository():
     """Returns the address of the repository, which is empty until the owner sets it."""
     return (crates()["quorate", version()]["repository"] or "").rstrip("/")
@@ -133,11 +139,12 @@ def repository():
 
 def python_stem():
     """Returns the start of the names of the client's wheel and of its source archive."""
-    return f"{PYTHON_NAME.replace('-', '_')}-{version()}"
+    return f"{PYTHON_NAME.replace('-', '_')}-{python_version()}"
 
 
 def server_wheel_name(target: str) -> str:
-    return f"{SERVER_NAME.replace('-', '_')}-{version()}-py3-none-{WHEEL_PLATFORMS[target]}.whl"
+    stem = f"{SERVER_NAME.replace('-', '_')}-{python_version()}"
+    return f"{stem}-py3-none-{WHEEL_PLATFORMS[target]}.whl"
 
 
 def published_crates():

@@ -176,7 +176,7 @@ def check_crates(work):
 def check_wheels(work: Path) -> None:
     """The server's wheels have the binaries of the archives, and pip installs one that serves."""
     system = LINUX if IS_LINUX else MACOS
-    stem = f"quorate_server-{version()}"
+    stem = f"quorate_server-{build.python_version()}"
     for processor in build.PROCESSORS:
         name = build.server_wheel_name(f"{processor}-{system}")
         expect_files(OUTPUT, [name])
@@ -196,7 +196,7 @@ def check_wheels(work: Path) -> None:
 def check_sources(_work):
     """The client, the crates and the chart have their names, the version and the licence."""
     licence = (build.ROOT / "LICENSE").read_bytes()
-    stem = f"quorate_client-{version()}"
+    stem = f"quorate_client-{build.python_version()}"
     expect_files(OUTPUT, [f"{stem}-py3-none-any.whl", f"{stem}.tar.gz"])
     with zipfile.ZipFile(OUTPUT / f"{stem}-py3-none-any.whl") as wheel:
         found = wheel.read(f"{stem}.dist-info/licenses/LICENSE")

@@ -201,3 +201,13 @@ def test_the_page_on_pypi_links_to_the_files_of_its_version(registries, tmp_path
     project = (tmp_path / "pyproject.toml").read_text()
     assert f'name = "{build.PYTHON_NAME}"' in project
     assert f'Repository = "{REPOSITORY}"' in project
+
+
+@pytest.mark.parametrize(
+    ("cargo", "python"),
+    [("1.2.3", "1.2.3"), ("1.2.3-rc.1", "1.2.3rc1"), ("1.2.3-beta.2", "1.2.3b2")],
+)
+def test_a_wheel_has_pythons_spelling_of_the_version(monkeypatch, cargo, python):
+    monkeypatch.setattr(build, "version", lambda: cargo)
+    assert build.python_stem() == f"quorate_client-{python}"
+    assert build.server_wheel_name("aarch64-apple-darwin").startswith(f"quorate_server-{python}-")

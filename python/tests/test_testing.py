@@ -13,6 +13,7 @@ import tomllib
 from pathlib import Path
 
 import pytest
+from packaging.requirements import Requirement
 from members import wait_for
 
 import quorate
@@ -192,6 +193,9 @@ def test_the_variable_precedes_the_wheel_and_the_path(tmp_path, monkeypatch):
     monkeypatch.syspath_prepend(tmp_path / "lib")
     assert _server.find_binary() == in_wheel
 
+    in_target = script(tmp_path / "lib/bin/quorate", "")
+    assert _server.find_binary() == in_target
+
     monkeypatch.setenv("QUORATE_BINARY", str(on_path))
     assert _server.find_binary() == on_path
 
@@ -202,7 +206,13 @@ def test_the_variable_precedes_the_wheel_and_the_path(tmp_path, monkeypatch):
 
 def test_the_extra_requires_the_server_of_this_version():
     project = tomllib.loads((PROJECT / "pyproject.toml").read_text())["project"]
-    assert project["optional-dependencies"]["server"] == [f"quorate-server=={quorate.__version__}"]
+    (text,) = project["optional-dependencies"]["server"]
+    server = Requirement(text)
+    assert (server.name, server.specifier) == ("quorate-server", f"=={quorate.__version__}")
+
+    # Where no wheel exists, pip would refuse to install the client too.
+    for system, has_wheel in ("linux", True), ("darwin", True), ("win32", False):
+        assert server.marker.evaluate({"sys_platform": system}) == has_wheel
 
 
 # Jobs.

@@ -124,9 +124,8 @@ def find_binary() -> Path:
 
     # An environment that is not activated has its commands outside the PATH.
     with contextlib.suppress(importlib.metadata.PackageNotFoundError):
-        for file in importlib.metadata.files(_WHEEL) or []:
-            if file.match("bin/quorate"):
-                return Path(file.locate()).resolve()
+        if found_in_wheel := _find_in(importlib.metadata.distribution(_WHEEL)):
+            return found_in_wheel
 
     if found := shutil.which("quorate"):
         return Path(found).absolute()
@@ -134,6 +133,17 @@ def find_binary() -> Path:
         f"a cluster needs the server, which runs on Linux and macOS; install the wheel {_WHEEL} "
         "(the extra quorate-client[server]), put quorate on the PATH, or set QUORATE_BINARY"
     )
+
+
+def _find_in(wheel: importlib.metadata.Distribution) -> Path | None:
+    # After `pip install --target`, the program is beside the metadata, but the record has a path
+    # two folders above. Another program may lie there.
+    recorded = [file for file in wheel.files or [] if file.match("bin/quorate")]
+    for file in ["bin/quorate", *recorded]:
+        path = Path(str(wheel.locate_file(file)))
+        if recorded and path.is_file():
+            return path.resolve()
+    return None
 
 
 @contextlib.contextmanager
