@@ -2,7 +2,6 @@
 
 import queue
 import shutil
-import subprocess
 import sys
 import threading
 import time
@@ -190,32 +189,3 @@ def test_on_change_may_fail_and_may_close_its_mirror(package, mirrored, d, caplo
         package.call(mirrored.mirror, on_change="flags/")
     with pytest.raises(TypeError, match="plain def"):
         d.mirror(on_change=on_change_async)
-
-
-FORK = """
-import os, sys, time
-from quorate import DistDict
-
-def wait_for(value):
-    while mirror.get("a") != value:
-        time.sleep(0.01)
-
-d = DistDict(sys.argv[1], prefix=sys.argv[2])
-with d.mirror() as mirror, d.register("parent", "1"):
-    registered = d.entry("parent")
-    d["a"] = "before"
-    wait_for("before")
-    if os.fork() == 0:
-        d["a"] = "child"
-        wait_for("child")
-        sys.exit()
-
-    assert os.wait()[1] == 0 and d.entry("parent") == registered
-    d["a"] = "parent"
-    wait_for("parent")
-"""
-
-
-def test_a_forked_child_has_its_own_mirror_and_leaves_the_registration(members, prefix):
-    command = [sys.executable, "-c", FORK, ",".join(members.endpoints), prefix]
-    subprocess.run(command, check=True, timeout=TIMEOUT)

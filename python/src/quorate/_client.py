@@ -2,7 +2,6 @@
 
 import json
 import random
-import threading
 import time
 import weakref
 from collections.abc import Iterable, Iterator, Mapping
@@ -114,7 +113,6 @@ class Client:
             raise ValueError(f"timeout {timeout}: must be a positive number of seconds")
         self.timeout = timeout
         self.runtime = runtime
-        self._lock = threading.Lock()
         #: The number of redirections. What a caller knows of an earlier cluster is void.
         self.generation = 0
 
@@ -214,9 +212,8 @@ class Client:
     def fail(self, endpoint: Endpoint) -> None:
         """Records that a member has failed."""
         endpoint.fail()
-        with self._lock:
-            if self._preferred is endpoint:
-                self._preferred = None
+        if self._preferred is endpoint:
+            self._preferred = None
 
     def _ranked(self) -> Iterator[Endpoint]:
         """Yields each member once. The others are sorted only if the leader has not answered."""
@@ -331,15 +328,7 @@ class Client:
             self._sessions.learn(response.headers.get(INDEX))
             if is_leader and best < term:
                 best, leader = term, endpoint
-        with self._lock:
-            self._preferred = leader
-
-    def after_fork(self) -> None:
-        """Replaces the locks, which other threads may have held during a fork."""
-        self._lock = threading.Lock()
-        self._sessions.after_fork()
-        for endpoint in self._endpoints:
-            endpoint.reset_login()
+        self._preferred = leader
 
 
 @dataclass(slots=True)

@@ -1,7 +1,5 @@
 """The blocking client of a cluster."""
 
-import os
-import weakref
 from collections.abc import Iterable
 from typing import Any
 
@@ -67,7 +65,6 @@ class Cluster:
     ) -> None:
         self._runtime = BlockingRuntime()
         self._client = Client(self._runtime, endpoints, timeout, tls, login)
-        _ALIVE.add(self._client)
 
     def __getstate__(self) -> Settings:
         return self._client.settings()
@@ -117,18 +114,3 @@ Endpoints = str | Iterable[str] | Cluster | None
 def connect(endpoints: Endpoints, timeout: float = 15.0) -> Cluster:
     """Returns the shared cluster, or a new one."""
     return endpoints if isinstance(endpoints, Cluster) else Cluster(endpoints, timeout=timeout)
-
-
-#: The clients that must reconnect in a forked child process.
-_ALIVE: weakref.WeakSet[Client] = weakref.WeakSet()
-
-
-def _after_fork() -> None:
-    for client in list(_ALIVE):
-        assert isinstance(client.runtime, BlockingRuntime)
-        client.runtime.close()
-        client.after_fork()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)

@@ -5,9 +5,7 @@ has one of our former leases, so two processes never fight over it. Closing revo
 deletes nothing else, so a key that another process has taken over stays.
 """
 
-import os
-
-from . import _pairs
+from . import _fork, _pairs
 from ._client import Answer, Client, path
 from ._local import Local
 from ._locks.lease import LeaseCore, ttl_seconds
@@ -61,7 +59,7 @@ class RegistrationCore:
         self._client = client
         self._body = {"value": _pairs.in_base64(value)}
         self._ttl = ttl_seconds(ttl)
-        self._process = os.getpid()
+        self._process = _fork.current()
         self._name = f"the registration of {key!r}"
         self._outage = Outage(client, self._name)
         self._is_closed = False
@@ -90,7 +88,7 @@ class RegistrationCore:
 
     async def close(self) -> None:
         # A forked child has a copy of this object, but the leases are its parent's.
-        if self._process != os.getpid():
+        if not self._process.is_current():
             return
 
         self._is_closed = True
@@ -104,7 +102,7 @@ class RegistrationCore:
 
     def _is_over(self) -> bool:
         # A greenlet survives a fork.
-        return self._is_closed or self._process != os.getpid()
+        return self._is_closed or not self._process.is_current()
 
     async def _keep(self) -> None:
         is_logged = False

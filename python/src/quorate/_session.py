@@ -13,6 +13,8 @@ Invariants:
 import os
 import threading
 
+from . import _fork
+
 REQUEST = "quorate-request"
 INDEX = "quorate-index"
 OUTCOME = "quorate-session"
@@ -27,7 +29,6 @@ class _Client:
 
     def __init__(self) -> None:
         self.name = os.urandom(16).hex()
-        self.process = os.getpid()
         self.last = 0
         #: All writes up to this number have finished.
         self.acknowledged = 0
@@ -46,8 +47,8 @@ class _Client:
             self.acknowledged += 1
 
     def needs_rotation(self) -> bool:
-        """Returns whether this client has reached the span limit or belongs to a parent process."""
-        return self.last - self.acknowledged > _SPAN_MAX or self.process != os.getpid()
+        """Returns whether this client has reached the span limit."""
+        return self.last - self.acknowledged > _SPAN_MAX
 
 
 class Ticket:
@@ -93,6 +94,7 @@ class Sessions:
         self._lock = threading.Lock()
         self._client = _Client()
         self._index = 0
+        _fork.follow(self)
 
     @property
     def index(self) -> int:
@@ -108,6 +110,7 @@ class Sessions:
 
     def ticket(self) -> Ticket:
         """Allocates the sequence number for a new write."""
+        _fork.current()
         with self._lock:
             if self._client.needs_rotation():
                 self._client = _Client()
@@ -125,5 +128,6 @@ class Sessions:
             client.end(number)
 
     def after_fork(self) -> None:
-        """Replaces the lock, which another thread may have held during the fork."""
+        """Becomes another client, because the parent's numbers would get the parent's replies."""
+        self._client = _Client()
         self._lock = threading.Lock()

@@ -6,6 +6,7 @@ import time
 from dataclasses import replace
 from urllib.parse import urlsplit
 
+from .. import _fork
 from .._runtime import Address, Request, Response, Runtime, Unsent
 from ..errors import AuthenticationFailed, PermissionDenied, TlsError
 from .security import NO_TLS, Login, Tls, refusal_in
@@ -35,11 +36,13 @@ class Endpoint:
         self._runtime = runtime
         self._login = login
         self._failed_at: float | None = None
-        self.reset_login()
-
-    def reset_login(self) -> None:
-        """Forgets a login in progress, whose thread does not exist in a forked process."""
         # Each member has its own turns, so that a frozen member cannot delay a failover.
+        self._is_logging_in = False
+        self._login_ended = runtime.signal()
+        _fork.follow(self)
+
+    def after_fork(self) -> None:
+        """Forgets a login in progress, whose thread does not exist in the child."""
         self._is_logging_in = False
         self._login_ended = self._runtime.signal()
 
@@ -69,6 +72,7 @@ class Endpoint:
         if login.user is None or login.token is not rejected:
             return login.token
 
+        _fork.current()
         if not await self._login_ended.wait(self._claim_login, seconds):
             raise Unsent("the login timed out")
         try:

@@ -7,7 +7,7 @@ rejoin the queue, or release a later acquisition.
 import os
 import socket
 
-from .. import _pairs
+from .. import _fork, _pairs
 from .._client import Client, path
 from .._outage import Outage
 from .._runtime import Deadline, Job, Work
@@ -26,6 +26,7 @@ class Contender:
             raise ValueError("a name must not be empty")
         self.name = _pairs.check_key(name)
         self._client = client
+        self._ttl = ttl
         self._waiter = Waiter(client, self.name, ttl)
         # Callers that share this object take turns, even after a lease is lost.
         self._turn: object | None = None
@@ -33,6 +34,14 @@ class Contender:
         self._acquisition: Acquisition | None = None
         #: The end of the previous turn, which continues after a cancellation.
         self._leaving: Job[bool] | None = None
+        _fork.follow(self)
+
+    def after_fork(self) -> None:
+        """Makes the child a contender of its own. It can still read its parent's token."""
+        self._waiter = Waiter(self._client, self.name, self._ttl)
+        self._turn = None
+        self._turn_ended = self._client.runtime.signal()
+        self._leaving = None
 
     @property
     def token(self) -> int:
@@ -60,6 +69,7 @@ class Contender:
             value = f"{socket.gethostname()}, process {os.getpid()}"
         body = _claim_body(value)
 
+        _fork.current()
         deadline = Deadline(timeout)
         if self._leaving is not None:
             await self._leaving.result()
@@ -94,6 +104,7 @@ class Contender:
 
     async def release(self, *, is_checked: bool = True) -> None:
         """Ends the acquisition. If ``is_checked``, a lost one raises :class:`LockLost`."""
+        _fork.current()
         acquisition = self._current()
         self._acquisition = None
         self._waiter.on_released(acquisition.lease)

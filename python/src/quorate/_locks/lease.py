@@ -5,10 +5,11 @@ the sending, so the client notices an expiry before the cluster deletes any key.
 """
 
 import contextlib
-import os
+import math
 import threading
 import time
 
+from .. import _fork
 from .._client import Answer, Client, path
 from .._cluster import Endpoints, connect
 from .._local import Local
@@ -28,7 +29,8 @@ class Lease(Local):
     >>> with Lease(members, ttl=10) as lease:  # doctest: +SKIP
     ...     d.set("workers/1", "10.0.0.7:80", ttl=lease)
 
-    This class is thread-safe. A forked child process must create its own leases.
+    This class is thread-safe. The lease belongs to the process that created it. A forked child can
+    attach keys to it, but sees it as lost, and does not revoke it.
     """
 
     def __init__(self, endpoints: Endpoints = None, *, ttl: float = 10) -> None:
@@ -73,19 +75,25 @@ class LeaseCore:
         #: True once a member has answered a revocation.
         self.is_deleted = False
         self._client = client
-        self._process = os.getpid()
         self._lock = threading.RLock()
         self._ended = client.runtime.signal()
         self._renewed_at: float = granted.sent_at
         self._expires_at: float = granted.sent_at + self.ttl
+        self._process = _fork.follow(self)
         self._keeper = client.runtime.spawn(self._keep_alive, "quorate-lease")
 
     @staticmethod
     async def grant(client: Client, ttl: float, timeout: float | None = None) -> LeaseCore:
         return LeaseCore(client, await grant_lease(client, ttl, timeout=timeout))
 
+    def after_fork(self) -> None:
+        """Ends the lease in the child, which cannot know whether its parent still renews it."""
+        self._lock = threading.RLock()
+        self._ended = self._client.runtime.signal()
+        self._expires_at = -math.inf
+
     def is_alive(self) -> bool:
-        return self._left() > 0
+        return self._process.is_current() and self._left() > 0
 
     async def wait_lost(self, timeout: float | None) -> bool:
         deadline = Deadline(timeout)
@@ -108,6 +116,8 @@ class LeaseCore:
 
     async def delete(self, timeout: float) -> bool:
         """Revokes the lease, or raises the reason. Returns whether the cluster still had it."""
+        if not self._process.is_current():
+            return False
         self._end()
         self._keeper.cancel()
 
@@ -136,10 +146,6 @@ class LeaseCore:
         target = path("lease", self.id, "keep-alive")
         with contextlib.suppress(QuorateError):
             while not await self.wait_lost(self._left() - (1 - _INTERVAL) * self.ttl):
-                # A greenlet survives a fork, but a lease must end with the process that took it.
-                if self._process != os.getpid():
-                    break
-
                 answer = await self._client.call(
                     "POST", target, timeout=self._left(), attempt_timeout=_ATTEMPT * self.ttl
                 )

@@ -46,6 +46,9 @@ class Lock(_Contender):
     - ``value``: a description of this client, which :meth:`holder` shows to others. By default, it
       names the host and the process.
 
+    A forked child does not hold its parent's lock, and cannot release it. It can acquire the lock
+    like any other client.
+
     A waiter survives an outage. If its lease ends meanwhile, it joins the end of the queue.
     If a key without a lease blocks the lock, acquiring it raises :class:`LockBlocked`.
 

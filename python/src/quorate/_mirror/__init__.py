@@ -1,12 +1,9 @@
 """A local copy of a dictionary that stays current."""
 
-import os
-import weakref
 from collections.abc import Callable
-from typing import Any
 lazy import inspect
 
-from .. import _cluster  # noqa: F401 (its handler for forks must run first)
+from .. import _fork
 from .._local import Local
 from .._runtime.blocking import run
 from .core import Listener, MirrorCore, check_on_change
@@ -25,6 +22,8 @@ class Mirror[V](Local, Reads[V]):
     their age. Reading a value that the codec cannot decode raises :class:`CodecError`.
 
     This class is thread-safe. In a forked child process, it continues with a thread of its own.
+    If a server forks in C, as uWSGI does, that thread starts at the child's first read or request.
+    It loads the keys again, and the reads wait up to two seconds for that.
 
     After a compaction or a restore, the mirror loads all keys again. After a loss of access, it
     logs an error, keeps its values, and keeps trying. All readers share the decoded values, so do
@@ -33,7 +32,7 @@ class Mirror[V](Local, Reads[V]):
 
     def __init__(self, core: MirrorCore[V]) -> None:
         self._core = core
-        _ALIVE.add(core)
+        _fork.resume_in_children(core)
 
     def __repr__(self) -> str:
         return f"<Mirror {self._core.prefix!r} at revision {self.revision}>"
@@ -50,7 +49,10 @@ class Mirror[V](Local, Reads[V]):
 
     @property
     def _values(self) -> Values[V]:
-        return self._core.values
+        core = self._core
+        if core.process is not _fork.current():
+            run(core.catch_up())
+        return core.values
 
 
 def blocking_listener(on_change: Callable[[set[str]], object] | None) -> Listener | None:
@@ -65,16 +67,3 @@ def blocking_listener(on_change: Callable[[set[str]], object] | None) -> Listene
         on_change(keys)
 
     return listen
-
-
-#: The mirrors that must continue in a forked child process.
-_ALIVE: weakref.WeakSet[MirrorCore[Any]] = weakref.WeakSet()
-
-
-def _after_fork() -> None:
-    for core in list(_ALIVE):
-        core.after_fork()
-
-
-if hasattr(os, "register_at_fork"):
-    os.register_at_fork(after_in_child=_after_fork)

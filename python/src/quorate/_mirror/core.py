@@ -5,12 +5,11 @@ them again. No caller could receive its errors, so it logs them, and tries again
 """
 
 import contextlib
-import os
 import time
 from collections.abc import Awaitable, Callable
 from contextvars import ContextVar
 
-from .. import _pairs
+from .. import _fork, _pairs
 from .._client import Client
 from .._outage import Outage, log
 from .._runtime import Deadline, Job
@@ -26,6 +25,8 @@ type Listener = Callable[[set[str]], Awaitable[None]]
 _PAUSE_SECONDS = 5.0
 #: The time without a heartbeat after which a busy mirror asks for the cluster's revision.
 _PROBE_SECONDS = 1.0
+#: The longest time for which the reads of a forked child wait for current values.
+_CATCH_UP_SECONDS = 2.0
 #: The mirror whose listener is running in this thread or task.
 _CALLER: ContextVar[object] = ContextVar("mirror", default=None)
 
@@ -38,8 +39,6 @@ class MirrorCore[V]:
     ) -> None:
         self.values: Values[V] = Values()
         self.prefix = prefix
-        #: The process whose job keeps the values current.
-        self.process = os.getpid()
         self._client = client
         self._codec = codec
         self._listener = listener
@@ -55,15 +54,18 @@ class MirrorCore[V]:
         #: The cluster's revision at some time, which the values have yet to reach.
         self._target: Confirmation | None = None
         self._next_probe = Deadline(_PROBE_SECONDS)
+        #: The process in which the values are current. It changes once a child has caught up.
+        self.process = _fork.follow(self)
 
     async def begin(self) -> MirrorCore[V]:
         """Loads the keys, and starts to follow them."""
         await self._load()
-        self._job = self._client.runtime.spawn(self._run, "quorate-mirror")
+        self._spawn(self.process, must_load=False)
         return self
 
     async def close(self) -> None:
         """Stops following the keys, and waits for a running listener."""
+        _fork.current()
         self._is_closed = True
         self._changed.notify()
         if self._reader is not None:
@@ -76,33 +78,53 @@ class MirrorCore[V]:
             await self._changed.wait(lambda: not self._is_notifying, float("inf"))
 
     def after_fork(self) -> None:
-        """Continues in a forked child, with a thread and a connection of its own."""
+        """Forgets the parent's job."""
         self.values.after_fork()
-        self.process = os.getpid()
         self._changed = self._client.runtime.signal()
         self._is_notifying = False
+        self._reader = None
+        self._job = None
 
-        if self._reader is not None:
-            self._reader.abandon()
-            self._reader = None
+    def resume(self, process: _fork.Process) -> None:
+        """Continues in a forked child, with a thread and a connection of its own."""
+        # After a missed fork, the values may be hours old. Only a listing shows at once that they
+        # are current again.
+        must_load = process.has_missed_fork and not self._is_closed
+        if not must_load:
+            self._on_caught_up(process)
         if not self._is_closed:
-            self._job = self._client.runtime.spawn(self._run, "quorate-mirror")
+            self._spawn(process, must_load)
 
-    def _is_over(self, process: int) -> bool:
+    async def catch_up(self) -> None:
+        """Waits until the values of a forked child are current, unless there is an outage."""
+        process = _fork.current()
+        await self._changed.wait(lambda: self.process is process, _CATCH_UP_SECONDS)
+        self._on_caught_up(process)
+
+    def _on_caught_up(self, process: _fork.Process) -> None:
+        self.process = process
+        self._changed.notify()
+
+    def _spawn(self, process: _fork.Process, must_load: bool) -> None:
+        runtime = self._client.runtime
+        self._job = runtime.spawn(lambda: self._run(process, must_load), "quorate-mirror")
+
+    def _is_over(self, process: _fork.Process) -> bool:
         # A greenlet survives a fork, but the child has its own job.
-        return self._is_closed or process != self.process
+        return self._is_closed or not process.is_current()
 
-    async def _run(self) -> None:
-        process = self.process
-        is_compacted = False
+    async def _run(self, process: _fork.Process, must_load: bool) -> None:
         while not self._is_over(process):
             try:
-                if is_compacted:
-                    await self._notify(await self._load())
-                    is_compacted = False
-                await self._follow(process)
+                if must_load:
+                    changed = await self._load()
+                    self._on_caught_up(_fork.current())
+                    await self._notify(changed)
+                    must_load = False
+                else:
+                    await self._follow(process)
             except Compacted:
-                is_compacted = True
+                must_load = True
             except Exception as error:
                 self._on_error(error)
                 await self._changed.wait(lambda: self._is_closed, _PAUSE_SECONDS)
@@ -141,7 +163,7 @@ class MirrorCore[V]:
         self.values.confirmed_at = began_at
         return former.union(values)
 
-    async def _follow(self, process: int) -> None:
+    async def _follow(self, process: _fork.Process) -> None:
         """Applies the revisions of one watch, until it fails or the mirror is closed."""
         revision = self.values.revision
         reader = Reader(self._client, self.prefix, revision + 1, self._outage, Deadline(None))
@@ -155,7 +177,7 @@ class MirrorCore[V]:
             while not self._is_over(process):
                 heartbeat = await self._step(reader, heartbeat)
         finally:
-            if process == self.process:
+            if process.is_current():
                 reader.stop()
                 job.cancel()
 

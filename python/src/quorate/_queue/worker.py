@@ -22,6 +22,7 @@ from typing import Any, Protocol
 
 lazy import asyncio
 
+from .. import _fork
 from .._runtime import Job, Work, check_seconds
 from ..errors import JobTimeout
 from .failures import Failures
@@ -99,7 +100,7 @@ class Worker[V]:
         self._runtime = topic.client.runtime
         self._runner = runner
         self._options = options
-        self._process = os.getpid()
+        self._process = _fork.current()
         self._listener = Listener()
         self._slots = Slots(options.concurrency)
         self._failures = Failures(options.backoff)
@@ -169,7 +170,7 @@ class Worker[V]:
 
     def is_inherited(self) -> bool:
         """Returns whether this is a forked child, in which the greenlets of gevent live on."""
-        return self._process != os.getpid()
+        return not self._process.is_current()
 
     def _takes(self) -> Takes:
         if self._is_stopped():

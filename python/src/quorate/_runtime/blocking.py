@@ -7,6 +7,7 @@ from collections.abc import Callable, Coroutine
 from typing import Any, cast
 lazy from concurrent.futures import Future
 
+from .. import _fork
 from . import Address, Job, Request, Response, Signal, Work, sockets
 from .pool import Pool
 
@@ -30,6 +31,7 @@ class BlockingRuntime:
         weakref.finalize(self, self._pool.close)
 
     async def send(self, address: Address, request: Request) -> Response:
+        _fork.current()
         return await self._pool.send(address, request)
 
     async def sleep(self, seconds: float) -> None:
@@ -49,10 +51,7 @@ class BlockingRuntime:
         return job
 
     def close(self) -> None:
-        """Closes the connections. The next request reconnects.
-
-        It sends nothing, so the connections of a parent process stay open if its child calls it.
-        """
+        """Closes the connections. The next request reconnects."""
         self._pool.close()
 
 

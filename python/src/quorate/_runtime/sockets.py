@@ -3,6 +3,7 @@
 import contextlib
 import socket
 
+from .. import _fork
 from . import Address, Request
 from .connect import Target, resolve
 from .pool import is_readable
@@ -19,6 +20,7 @@ class Network:
         return resolve(address)
 
     async def connect(self, address: Address, target: Target, seconds: float) -> Connection:
+        process = _fork.current()
         context = address.tls() if address.tls else None
         opened = target.new_socket()
         try:
@@ -29,6 +31,10 @@ class Network:
                     opened, server_hostname=address.certified_name, do_handshake_on_connect=False
                 )
                 opened.do_handshake()
+
+            # A greenlet survives a fork, so the parent may be connecting the same socket.
+            if not process.is_current():
+                raise OSError("the process was forked")
         except BaseException:
             opened.close()
             raise
@@ -41,6 +47,16 @@ class Connection:
     def __init__(self, opened: socket.socket) -> None:
         self._socket = opened
         self._is_broken = False
+        _fork.follow(self)
+
+    def after_fork(self) -> None:
+        """Leaves the connection to the parent. Closing a copy of a socket sends nothing.
+
+        A busy connection is closed too, because a greenlet survives a fork, and would keep reading.
+        """
+        self._is_broken = True
+        with contextlib.suppress(OSError):
+            self._socket.close()
 
     async def send(self, data: bytes, request: Request) -> None:
         # A new timeout costs a system call, and most requests have the same one.

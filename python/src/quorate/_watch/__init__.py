@@ -64,6 +64,9 @@ class Watch[V](Local):
     Iteration blocks indefinitely, whereas :meth:`poll` accepts a timeout. A watch survives an
     outage of any length. It raises :class:`Compacted` if unread changes were compacted, and
     :class:`AccessDenied` if the client loses its access.
+
+    A watch belongs to the process that began it. In a forked child, a read raises
+    :class:`RuntimeError`, and ``close`` does nothing.
     """
 
     def __init__(self, core: WatchCore[V]) -> None:
@@ -89,8 +92,6 @@ class Watch[V](Local):
         arrives for ``timeout`` seconds.
 
         After a :class:`CodecError`, the revision stays in the watch, where :meth:`poll` reads it.
-
-        Members of 0.4 do not mark the end of a revision, so their batches can be a second late.
         """
         while batch := run(self._core.poll_batch(timeout)):
             yield batch
@@ -158,7 +159,7 @@ class WatchCore[V]:
         return self._reader.position.revision - 1
 
     async def poll(self, timeout: float | None) -> AnyChange[V] | None:
-        reader = self._reader
+        reader = self._own_reader()
         event: Event | None = None
 
         def try_take() -> bool:
@@ -180,7 +181,7 @@ class WatchCore[V]:
 
     async def poll_batch(self, timeout: float | None) -> list[AnyChange[V]]:
         """Returns the next revision's changes, or none after ``timeout`` or if it is stopped."""
-        reader = self._reader
+        reader = self._own_reader()
         batch: list[AnyChange[V]] = []
 
         def try_take() -> bool:
@@ -208,8 +209,16 @@ class WatchCore[V]:
     async def close(self) -> None:
         """Ends the watch, and waits until its connection is closed."""
         self.stop()
-        if self._job is not None:
+        if self._job is not None and self._reader.process.is_current():
             await self._job.result()
+
+    def _own_reader(self) -> Reader:
+        if not self._reader.process.is_current():
+            raise RuntimeError(
+                "this watch belongs to the parent process, so it would deliver no change here; "
+                "begin the watch after the fork"
+            )
+        return self._reader
 
     def _take_batch(self) -> list[AnyChange[V]]:
         events = self._reader.take_revision()

@@ -1,9 +1,8 @@
 """The job that reads a watch's stream, and switches members after a failure.
 
 A member sends all changes of a revision in a row. A revision is *open* until a line of a later
-revision, a ``batch`` line, a heartbeat or the stream's last line follows. Members of 0.4 send no
-``batch`` lines, so their last revision stays open until the next heartbeat.
-The end of a connection proves nothing. The next stream repeats the open revision from its start.
+revision, a ``batch`` line, a heartbeat or the stream's last line follows. The end of a connection
+proves nothing. The next stream repeats the open revision from its start.
 
 Invariant: every change before the reader's position was buffered once, and no later change was.
 """
@@ -14,7 +13,7 @@ import threading
 import time
 from typing import Any, NamedTuple
 
-from .. import _pairs
+from .. import _fork, _pairs
 from .._client import Answer, Client, target
 from .._endpoint import Endpoint
 from .._outage import Outage
@@ -119,6 +118,7 @@ class Reader:
         self._lock = threading.Lock()
         self._stream: Stream | None = None
         self._heard_at = time.monotonic()
+        self.process = _fork.follow(self)
 
     def has_ended(self) -> bool:
         """Returns whether no more changes will enter the buffer."""
@@ -138,6 +138,10 @@ class Reader:
 
     def stop(self) -> None:
         """Makes the job end."""
+        # In a child, the interruption would shut down the parent's connection too.
+        if not self.process.is_current():
+            return
+
         self.is_stopped = True
         with self._lock:
             if self._stream is not None:
@@ -145,15 +149,13 @@ class Reader:
         self.changed.notify()
         self.drained.notify()
 
-    def abandon(self) -> None:
-        """Leaves the connection to the parent process, after a fork.
-
-        A greenlet survives a fork, and would take lines from the parent. :meth:`stop` would shut
-        down the connection for both processes.
-        """
+    def after_fork(self) -> None:
+        """Ends the job in the child, where it lives on if it is a greenlet."""
         self.is_stopped = True
-        if self._stream is not None:
-            self._stream.close()
+        self._lock = threading.Lock()
+        self.changed = self._client.runtime.signal()
+        self.drained = self._client.runtime.signal()
+        self._stream = None
 
     async def run(self) -> None:
         """Reads until it is stopped, or meets an error that no retry can fix."""

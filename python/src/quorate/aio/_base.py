@@ -5,6 +5,7 @@ from collections.abc import Coroutine, Generator, Iterable
 from contextvars import ContextVar
 from typing import Any, Self
 
+from .. import _fork
 from .._client import Client, Settings
 from .._endpoint.security import File, Login, Tls
 from .._queue.messages import TopicStats
@@ -39,6 +40,9 @@ class Closable:
 
     async def close(self) -> None:
         """Interrupts the waiting calls, waits for their cleanup, and releases the resources."""
+        # A forked child must not wait for its parent's tasks.
+        _fork.current()
+
         # A worker's handler may close its queue, and must not wait for itself.
         waits = [
             activity

@@ -1,7 +1,6 @@
 """The mirror for asyncio."""
 
 import inspect
-import os
 from collections.abc import Callable
 
 from .._local import Local
@@ -16,7 +15,7 @@ class Mirror[V](Local, Opened[MirrorCore[V]], Reads[V]):
     @property
     def _values(self) -> Values[V]:
         core = self._core
-        if core.process != os.getpid():
+        if not core.process.is_current():
             raise RuntimeError(
                 "the task of this Mirror runs in the parent process, so its values would become "
                 "stale; create the mirror after the fork"
@@ -24,7 +23,7 @@ class Mirror[V](Local, Opened[MirrorCore[V]], Reads[V]):
         return core.values
 
     async def _end(self) -> None:
-        if self._opened is not None and self._opened.process == os.getpid():
+        if self._opened is not None and self._opened.process.is_current():
             await self._opened.close()
 
 

@@ -10,6 +10,7 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from typing import Any
 
+from .. import _fork
 from .._runtime import Address, Deadline, Request, Response, Signal, Work
 from .._runtime.pool import Pool
 from ._connection import Network
@@ -62,8 +63,16 @@ class AsyncRuntime:
         self._pool: Pool | None = None
         #: The event loop to which the pool belongs.
         self._loop: asyncio.AbstractEventLoop | None = None
+        _fork.follow(self)
+
+    def after_fork(self) -> None:
+        """Leaves the connections and the tasks to the parent, even if the child keeps its loop."""
+        self.activities = set()
+        self.cleanups = set()
+        self._pool = None
 
     async def send(self, address: Address, request: Request) -> Response:
+        _fork.current()
         loop = asyncio.get_running_loop()
         if self._pool is None or self._loop is not loop:
             self._pool = Pool(Network(self.cleanups))
