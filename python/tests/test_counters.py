@@ -7,9 +7,8 @@ from concurrent.futures import ThreadPoolExecutor
 import pytest
 from loops import in_loop
 from members import TIMEOUT, wait_for
-from test_client import fakes
 
-from quorate import Codec, DistDict, Lease, Lock, PermissionDenied, Refused, aio
+from quorate import Codec, DistDict, Lease, Lock, Refused, aio
 
 HOUR = 3600
 DECIMAL = Codec(lambda number: b"%d" % number, int)
@@ -139,18 +138,3 @@ async def test_asyncio_increments(members, prefix):
         assert await d.increment("hits", 2, ttl=HOUR) == 2
         assert await d.increment("hits") == await d.get("hits") == 3
         assert await d.ttl("hits")
-
-
-@pytest.mark.parametrize("status", [403, 404])
-def test_a_member_without_increments_needs_an_upgrade(status):
-    with fakes([(status, {}, {"error": "no such path"})]) as ([member], d):
-        member.status[2]["cluster_version"] = "0.4"
-        with pytest.raises(Refused, match="needs the cluster version 0.5"):
-            d.increment("hits")
-
-
-def test_a_denial_after_the_upgrade_stays_a_denial():
-    with fakes([(403, {}, {"error": "permission denied"})]) as ([member], d):
-        member.status[2]["cluster_version"] = "0.5"
-        with pytest.raises(PermissionDenied):
-            d.increment("hits")

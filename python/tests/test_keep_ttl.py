@@ -1,11 +1,12 @@
-"""Tests of updates that keep the expiry. They also pass with members of 0.4."""
+"""Tests of updates that keep the expiry."""
+
+from unittest.mock import Mock
 
 import pytest
 from loops import in_loop
 from members import TIMEOUT
 
-from quorate import DistDict, Entry, Lease, Lock, LockLost, Queue, Timeout, aio
-from quorate._runtime import Deadline
+from quorate import DistDict, Entry, Lease, Lock, LockLost, Queue, aio
 
 HOUR = 3600
 
@@ -100,14 +101,13 @@ def test_a_key_that_expires_during_the_update_stays_deleted(cluster, d, before_w
     assert "a" not in d
 
 
-def test_conflicts_end_with_the_timeout(d, before_write, monkeypatch):
-    monkeypatch.setattr("quorate._dict.store.Deadline", lambda _: Deadline(0))
-    d["a"] = "old"
-    before_write.append(lambda: d.set("a", "other"))
+def test_an_update_is_one_request(cluster, d, monkeypatch):
+    d.set("a", "old", ttl=HOUR)
+    execute = Mock(wraps=cluster._client.execute)
+    monkeypatch.setattr(cluster._client, "execute", execute)
 
-    with pytest.raises(Timeout, match="changed nothing") as timeout:
-        d.set("a", "new", keep_ttl=True)
-    assert not timeout.value.maybe_applied and d["a"] == "other"
+    d.set("a", "new", keep_ttl=True)
+    assert execute.call_count == 1
 
 
 @pytest.mark.parametrize("update", UPDATES)
@@ -122,12 +122,11 @@ def test_an_update_is_fenced(cluster, d, prefix, update):
     assert d["a"] == "held"
 
 
-def test_a_repeated_transaction_acknowledges_and_sends_once(cluster, d, prefix, before_write):
+def test_an_update_can_acknowledge_and_send(cluster, d, prefix):
     q = Queue(cluster, prefix)
     q.put("first")
     job = q.take(ack_within=HOUR)
     d["a"] = "old"
-    before_write.append(lambda: d.set("a", "other"))
 
     assert d.transact(set={"a": "new"}, ack=[job], send=[q.message("second")], keep_ttl=True)
     assert [message.message for message in q.peek(9, all_states=True)] == ["second"]

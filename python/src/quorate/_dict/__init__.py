@@ -187,10 +187,6 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
         The seconds are a deadline, which no election or restart extends. With ``keep_ttl``, the
         key keeps its expiry, and a missing key raises :class:`KeyError`. A write with neither
         argument makes the key permanent.
-
-        With ``keep_ttl``, the client reads the key's lease, and writes only if the key is
-        unchanged. The user must therefore be allowed to read the key, and to write all keys of its
-        lease. After ``timeout`` seconds of conflicting writes, the call raises :class:`Timeout`.
         """
         run(self._store.set(key, value, _ttl(ttl), keep_ttl))
 
@@ -201,7 +197,7 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
         its expiry. Any other value, or a sum beyond 64 bits, raises :class:`Refused` with the
         ``kind`` ``"NotAnInteger"`` or ``"Overflow"``.
 
-        The cluster needs the version 0.5. A fenced view raises :class:`TypeError`.
+        A fenced view raises :class:`TypeError`.
 
         A counter is stored as decimal text, so a custom codec must store integers in that way. To
         reset a counter, delete it, because an assignment would remove its expiry.
@@ -362,9 +358,6 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
           those keys is missing, the call raises :class:`KeyError`.
 
         Returns the revision after the transaction, or ``None`` if a condition failed.
-
-        With ``keep_ttl``, each key in ``set`` adds a condition, which counts towards the members'
-        ``--max-txn-ops``.
         """
         txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl), keep_ttl)
         return run(self._store.transact(txn))

@@ -5,13 +5,11 @@ from typing import Any
 
 from .._client import Answer, Client, path
 from ..codecs import BYTES, JSON, TEXT, Codec
-from ..errors import PermissionDenied, QuorateError, Refused
+from ..errors import Refused
 lazy from .._refusals import explain
 
 #: The values of a counter, and of the number that is added to it.
 _INT64 = range(-(2**63), 2**63)
-#: The only cluster version without increments.
-_OLD_VERSION = "0.4"
 
 
 async def increment(client: Client, key: str, by: int, ttl: int | None) -> int:
@@ -20,14 +18,7 @@ async def increment(client: Client, key: str, by: int, ttl: int | None) -> int:
     query = {} if ttl is None else {"ttl": str(ttl)}
     target = path("increment", key)
 
-    try:
-        answer = await client.call("POST", target, query=query, body={"by": by}, changes=True)
-    except PermissionDenied:
-        # If users are enabled, a member of 0.4 denies each path that it does not know.
-        if await _has_old_version(client):
-            raise _needs_upgrade(403) from None
-        raise
-
+    answer = await client.call("POST", target, query=query, body={"by": by}, changes=True)
     if answer.status != 200:
         raise _refusal(answer, key, by)
     return int(answer.body["value"])
@@ -64,19 +55,7 @@ def _addend(by: int) -> int:
     return number
 
 
-async def _has_old_version(client: Client) -> bool:
-    try:
-        status = await client.call("GET", "/status")
-    except QuorateError:
-        return False
-    return status.body.get("cluster_version") == _OLD_VERSION
-
-
 def _refusal(answer: Answer, key: str, by: int) -> Refused:
-    # A missing key is no error, so 404 means that the member lacks the route.
-    if answer.status == 404:
-        return _needs_upgrade(answer.status)
-
     match answer.kind:
         case "NotAnInteger":
             text = (
@@ -91,11 +70,3 @@ def _refusal(answer: Answer, key: str, by: int) -> Refused:
         case _:
             return explain(answer, "use a shorter key")
     return Refused(text, status=answer.status, kind=answer.kind)
-
-
-def _needs_upgrade(status: int) -> Refused:
-    text = (
-        "increment needs the cluster version 0.5, so nothing was added; upgrade all members, and "
-        "then run 'quorate upgrade finalize'"
-    )
-    return Refused(text, status=status)

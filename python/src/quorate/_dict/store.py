@@ -7,9 +7,9 @@ from typing import Any, NamedTuple, cast
 
 from .. import _arguments, _pairs
 from .._client import Answer, Client, is_refusal, path
-from .._runtime import Deadline, whole_seconds
+from .._runtime import whole_seconds
 from ..codecs import JSON, TEXT, Codec
-from ..errors import LockLost, QuorateError, Timeout
+from ..errors import LockLost, QuorateError
 from . import counter
 
 # A program that only reads and writes single keys needs none of these modules.
@@ -348,16 +348,14 @@ class Store[V]:
     async def _transact_with_ttl(self, txn: Transaction) -> int | None:
         # The body comes first, so that an invalid argument leaves no lease behind.
         body = await self._prepare(txn)
-        if txn.keep_ttl:
-            return await self._transact_keeping_leases(body, list(txn.set))
         if txn.ttl is None or not txn.set:
-            return await self._transact(body)
+            return await self._transact(txn, body)
         if not isinstance(txn.ttl, int):
-            return await self._transact(_with_lease(body, txn.ttl.id))
+            return await self._transact(txn, _with_lease(body, txn.ttl.id))
 
         lease = (await grant_lease(self.client, txn.ttl, has_deadline=True)).body["lease"]
         try:
-            revision = await self._transact(_with_lease(body, lease))
+            revision = await self._transact(txn, _with_lease(body, lease))
         except QuorateError as error:
             # After any other error, the lease may have the keys, so it must stay.
             if is_refusal(error):
@@ -368,49 +366,15 @@ class Store[V]:
             await self._revoke(lease)
         return revision
 
-    async def _transact_keeping_leases(self, body: dict[str, Any], keys: list[str]) -> int | None:
-        """Puts each key with the lease that it has, unless another write comes in between.
-
-        Members of 0.4 lack the parameter ``keep_ttl``. A fallback after their refusal could apply
-        the write twice, because an earlier attempt may have reached a newer member.
-        """
-        deadline = Deadline(self.client.timeout)
-        while True:
-            found = {key: answer for key in keys if (answer := await self._find(key)) is not None}
-            missing = [key for key in keys if key not in found]
-            if not missing:
-                revision = await self._transact(self._with_leases_of(found, body))
-                if revision is not None:
-                    return revision
-
-            # The caller's own false condition is a result, and needs no retry.
-            if body["if"] and await self._transact({"if": body["if"]}) is None:
-                return None
-            if missing:
-                raise KeyError(missing[0])
-            if deadline.left() <= 0:
-                raise Timeout(
-                    f"other clients kept changing the keys for {deadline.seconds:g} s, so the "
-                    "write with 'keep_ttl' changed nothing; repeat it, or use increment to count"
-                )
-
-    def _with_leases_of(self, found: Mapping[str, Answer], body: dict[str, Any]) -> dict[str, Any]:
-        """Returns a transaction whose puts keep the leases, if the keys are still as found."""
-        conditions = list(body["if"])
-        leases = {}
-        for key, answer in found.items():
-            is_unchanged = {**self._key(key), "revision": answer.revision}
-            if is_unchanged not in conditions:
-                conditions.append(is_unchanged)
-            leases[is_unchanged["key_base64"]] = answer.body.get("lease")
-
-        operations = []
-        for operation in body["then"]:
-            put = operation.get("put")
-            lease = put and leases[put["key_base64"]]
-            operations.append({"put": {**put, "lease": lease}} if lease else operation)
-
-        return {**body, "if": conditions, "then": operations}
+    async def _first_missing(self, keys: list[str]) -> KeyError:
+        """Returns the error for a write with ``keep_ttl``, whose refusal does not name the key."""
+        if len(keys) > 1:
+            # The user may lack the permission to read, and the key may have returned.
+            with contextlib.suppress(QuorateError):
+                for key in keys:
+                    if not await self.contains(key):
+                        return KeyError(key)
+        return KeyError(*keys)
 
     async def _revoke(self, lease: str) -> None:
         """Revokes an unused lease, so that retries do not fill the quota."""
@@ -449,8 +413,14 @@ class Store[V]:
                 await message._open()
         return body
 
-    async def _transact(self, body: dict[str, Any]) -> int | None:
-        answer = await self._write("POST", "/txn", {"encoding": "base64"}, body)
+    async def _transact(self, txn: Transaction, body: dict[str, Any]) -> int | None:
+        query = {"encoding": "base64"}
+        if txn.keep_ttl:
+            query["keep_ttl"] = "true"
+
+        answer = await self._write("POST", "/txn", query, body)
+        if answer.kind == "KeyNotFound":
+            raise await self._first_missing(list(txn.set))
         if answer.status != 200:
             is_about_topics = "send" in body or ("ack" in body and answer.status != 507)
             fix = "split the transaction, or use update or put_many with atomic=False"
