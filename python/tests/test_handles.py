@@ -32,7 +32,7 @@ def test_a_copy_uses_the_same_keys_and_topic(call, members, prefix, how, name):
     call(d.set("first", value))
     call(q.put(value))
 
-    call(call.owning(COPIES[how](d)).set("second", value))
+    call(call.owning(COPIES["pickle"](d)).set("second", value))
     call(call.owning(COPIES[how](q)).put(value))
     assert call(d.copy()) == {"first": value, "second": value}
 
@@ -40,11 +40,16 @@ def test_a_copy_uses_the_same_keys_and_topic(call, members, prefix, how, name):
     assert first.data == second.data
 
 
-@pytest.mark.parametrize("how", COPIES)
-def test_a_copy_keeps_its_result_for_missing_keys(cluster, prefix, how):
-    with COPIES[how](DistDict(cluster, prefix=prefix, missing=None)) as lenient:
+@pytest.mark.parametrize("duplicate", [copy.copy, copy.deepcopy])
+def test_a_dictionary_refuses_a_copy_that_would_change_the_cluster(call, duplicate):
+    with pytest.raises(TypeError, match=r"use d\.copy\(\)"):
+        duplicate(call.dict("127.0.0.1:1"))
+
+
+def test_a_pickle_keeps_its_result_for_missing_keys(cluster, prefix):
+    with COPIES["pickle"](DistDict(cluster, prefix=prefix, missing=None)) as lenient:
         assert lenient["a"] is None
-    with COPIES[how](DistDict(cluster, prefix=prefix)) as strict, pytest.raises(KeyError):
+    with COPIES["pickle"](DistDict(cluster, prefix=prefix)) as strict, pytest.raises(KeyError):
         strict["a"]
 
 
@@ -56,10 +61,9 @@ def test_a_type_argument_need_not_be_picklable(cluster, prefix):
         assert q.topic == prefix
 
 
-@pytest.mark.parametrize("how", COPIES)
-def test_a_fenced_view_refuses_a_copy(cluster, d, prefix, how):
+def test_a_fenced_view_refuses_to_be_pickled(cluster, d, prefix):
     with Lock(cluster, f"{prefix}lock") as lock, pytest.raises(TypeError, match="fenced view"):
-        COPIES[how](d.fenced(lock))
+        pickle.dumps(d.fenced(lock))
 
 
 def test_a_process_pool_writes_and_returns_errors(d):

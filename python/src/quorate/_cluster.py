@@ -39,8 +39,9 @@ class Cluster:
     sockets. Watches, mirrors, registrations and waits for a lock survive an outage only once some
     member has answered this object, because until then the addresses are probably wrong.
 
-    A pickle or a copy has the settings, including the password or the token. It opens its own
-    connections, and ignores the environment of the process that loads it.
+    A pickle or a copy has the settings, and opens its own connections. It contains a password or a
+    token that was passed as an argument. If they came from the environment, it omits them, and the
+    process that loads it reads its own variables.
     """
 
     def __init__(

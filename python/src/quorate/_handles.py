@@ -4,7 +4,7 @@ A copy has the settings of the original, and connections of its own, which its `
 """
 
 import copy
-from typing import Any
+from typing import Any, NoReturn
 
 #: The attributes that come from the cluster, and the type argument, which need not be picklable.
 _OMITTED = ("_client", "_runtime", "__orig_class__")
@@ -25,3 +25,11 @@ def restore(handle: Any, state: dict[str, Any]) -> None:
     handle._is_owner = True
     handle._client = handle._cluster._client
     handle._runtime = handle._cluster._runtime
+
+
+def refuse_copy(function: str) -> NoReturn:
+    """Refuses to copy a dictionary, whose caller expects data that it can change freely."""
+    raise TypeError(
+        f"{function} cannot copy a DistDict, because a change of that copy would change the "
+        "cluster too; use d.copy(), which returns a dict, or share the DistDict itself"
+    )

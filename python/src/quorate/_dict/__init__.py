@@ -10,7 +10,7 @@ from ..codecs import Codec, named
 from .store import NO_PAIRS, RAISE, Entry, Span, Store, Transaction, Ttl, fence_of, ttl_of
 
 # A program that only reads and writes single keys needs none of these modules.
-lazy from .._handles import restore, state_of
+lazy from .._handles import refuse_copy, restore, state_of
 lazy from .._locks import Election, Lease, Lock
 lazy from .._mirror import Mirror, blocking_listener
 lazy from .._queue.messages import Delivery, Send
@@ -47,7 +47,8 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
     This class is thread-safe. It can be pickled for another process, which then uses the same keys.
 
     Pickling needs a codec whose functions have names, so no ``lambda``. A fenced view belongs to
-    its process, and cannot be pickled.
+    its process, and cannot be pickled. ``copy.copy`` and ``copy.deepcopy`` raise
+    :class:`TypeError`; for a copy of the data, use :meth:`copy`.
     """
 
     @overload
@@ -116,6 +117,12 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
 
     def __repr__(self) -> str:
         return f"<DistDict {self._prefix!r} of {self._cluster!r}>"
+
+    def __copy__(self) -> Never:
+        refuse_copy("copy.copy")
+
+    def __deepcopy__(self, _memo: object) -> Never:
+        refuse_copy("copy.deepcopy")
 
     def __getstate__(self) -> dict[str, Any]:
         return state_of(self, _store=self._store.settings())

@@ -125,7 +125,7 @@ class Store[V]:
         """Returns the prefix and the codec, from which another process builds its store."""
         if self._fence:
             raise TypeError(
-                "a fenced view cannot be pickled or copied, because its lock belongs to this "
+                "a fenced view cannot be pickled, because its lock belongs to this "
                 "process; pass the dictionary itself, and let the other process take the lock"
             )
         return self._prefix, self.codec

@@ -69,6 +69,8 @@ class Endpoint:
     async def _token(self, seconds: float, rejected: str | None) -> str | None:
         """Returns the shared token. If it is missing or was rejected, one caller logs in."""
         login = self._login
+        if login.problem is not None:
+            raise AuthenticationFailed(login.problem)
         if login.user is None or login.token is not rejected:
             return login.token
 

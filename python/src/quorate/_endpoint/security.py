@@ -2,6 +2,7 @@
 
 import os
 import re
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NoReturn
 lazy import ssl
@@ -9,6 +10,8 @@ lazy import ssl
 from .._runtime import Unsent
 
 File = str | os.PathLike[str]
+#: A user, a password and a token.
+type _Arguments = tuple[str | None, str | None, str | None]
 
 #: OpenSSL's reasons if the member answers a handshake in clear text. They depend on its version.
 NO_TLS = ("WRONG_VERSION_NUMBER", "RECORD_LAYER_FAILURE")
@@ -94,20 +97,31 @@ class Login:
     user: str | None
     password: str | None = field(repr=False)
     token: str | None = field(repr=False)
+    #: The program's own arguments, if the environment has completed them.
+    arguments: _Arguments | None = field(default=None, repr=False)
+    #: The reason why a copy has no credentials, which its first call reports.
+    problem: str | None = None
 
-    def __reduce__(self) -> tuple[type[Login], tuple[str | None, ...]]:
+    def __reduce__(self) -> tuple[Callable[..., Login], _Arguments]:
+        # A pickle may end in a file or a cache, which must not get a secret of the environment.
+        if self.arguments is not None:
+            return _complete_again, self.arguments
+
         # A copy logs in by itself.
         return Login, (self.user, self.password, self.token if self.user is None else None)
 
     @staticmethod
     def configured(user: str | None, password: str | None, token: str | None) -> Login:
         """Completes the arguments from the environment."""
+        arguments = user, password, token
         if user is None and token is None:
             user, token = variable("USER"), variable("AUTH_JWT_TOKEN")
             if user and ":" in user and password is None and not variable("PASSWORD"):
                 user, password = user.split(":", 1)
         if password is None and token is None:
             password = variable("PASSWORD")
+        is_completed = (user, password, token) != arguments
+
         if (user is None) != (password is None):
             raise ValueError("only one of user and password is set; set both")
         if token is not None:
@@ -117,7 +131,20 @@ class Login:
             # The token becomes part of a header.
             if not (token.isascii() and token.isprintable()):
                 raise ValueError("the token contains an invalid character; copy it again")
-        return Login(user, password, token)
+        return Login(user, password, token, arguments if is_completed else None)
+
+
+def _complete_again(user: str | None, password: str | None, token: str | None) -> Login:
+    """Completes the arguments of a pickle from the environment of the process that loads it."""
+    try:
+        login = Login.configured(user, password, token)
+    except ValueError as error:
+        # An error while a process pool unpickles a task would break the pool.
+        problem = f"a pickle takes its credentials from this process's environment, where {error}"
+        login = Login(None, None, None, problem=problem)
+
+    login.arguments = user, password, token
+    return login
 
 
 def refusal_in(error: BaseException) -> ssl.SSLError | None:

@@ -1,7 +1,7 @@
 """The dictionary for asyncio."""
 
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
-from typing import Any, Literal, cast, overload
+from typing import Any, Literal, Never, cast, overload
 
 from .._dict.store import NO_PAIRS, Entry, Span, Store, Transaction, Ttl, fence_of, ttl_of
 from .._queue.transactions import marks_jobs
@@ -9,7 +9,7 @@ from ..codecs import Codec, named
 from ._base import ClusterUser, Endpoints
 
 # A program that only reads and writes single keys needs none of these modules.
-lazy from .._handles import restore, state_of
+lazy from .._handles import refuse_copy, restore, state_of
 lazy from .._queue.messages import Delivery, Send
 lazy from ._locks import Election, Lease, Lock
 lazy from ._mirror import Mirror, async_listener
@@ -51,6 +51,12 @@ class DistDict[V = Any](ClusterUser):
     ) -> None:
         super().__init__(endpoints, timeout)
         self._store: Store[V] = Store(self._client, prefix, named(codec))
+
+    def __copy__(self) -> Never:
+        refuse_copy("copy.copy")
+
+    def __deepcopy__(self, _memo: object) -> Never:
+        refuse_copy("copy.deepcopy")
 
     def __getstate__(self) -> dict[str, Any]:
         return state_of(self, _store=self._store.settings())
