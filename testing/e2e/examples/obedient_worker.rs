@@ -2,7 +2,7 @@
 
 use std::env;
 use std::future::pending;
-use std::io::Read;
+use std::io::{Read, stderr};
 use std::time::Duration;
 
 use clap::Parser;
@@ -20,13 +20,19 @@ struct Arguments {
     concurrency: usize,
     ack_within_seconds: u64,
     job_timeout_seconds: u64,
+    request_timeout_seconds: u64,
 }
 
 // With a single thread, a job that blocks stops the whole runtime.
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), JobError> {
     let arguments = Arguments::parse();
-    let client = Client::connect(env::var("QUORATE_ENDPOINTS")?.split(','), Options::new())?;
+    tracing_subscriber::fmt().with_writer(stderr).with_ansi(false).init();
+
+    let endpoints = env::var("QUORATE_ENDPOINTS")?;
+    let request_timeout = Duration::from_secs(arguments.request_timeout_seconds);
+    let options = Options::new().request_timeout(request_timeout);
+    let client = Client::connect(endpoints.split(','), options)?;
 
     let (stop, interrupt) = two_signals()?;
     let mut is_interrupted = false;
