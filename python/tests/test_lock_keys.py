@@ -162,6 +162,22 @@ def test_a_key_without_a_lease_is_an_error(members, cluster, d, name, call):
     assert list(d) == ["lock/config"]
 
 
+@pytest.mark.parametrize("call", ["campaign", "leader"])
+def test_a_registration_is_no_leader(cluster, d, name, call):
+    with d.register("lock/1", "not a leader", ttl=HOUR):
+        with pytest.raises(LockBlocked, match="lock/1' blocks the election"):
+            BLOCKED_CALLS[call](quorate, cluster, name)
+        assert list(d) == ["lock/1"]
+
+
+@pytest.mark.parametrize("spelling", ["{:x}", "{:020X}", "{:d}", "nested/{:x}"])
+def test_the_claim_of_another_client_is_a_leader(cluster, d, name, spelling):
+    with quorate.Lease(cluster, ttl=HOUR) as lease:
+        d.set("lock/" + spelling.format(int(lease.id, 16)), "other", ttl=lease)
+        assert Election(cluster, name).leader().value == "other"
+        assert not Election(cluster, name).campaign("ours", timeout=0)
+
+
 def test_a_key_without_a_lease_is_an_error_once_it_is_the_oldest(cluster, d, name, monkeypatch):
     monkeypatch.setattr("quorate._locks.waiter._WAIT_SECONDS", 0.05)
     leaders = Election(cluster, name).observe(TIMEOUT)

@@ -102,7 +102,7 @@ class LockLost(QuorateError):
 
 
 class LockBlocked(QuorateError):
-    """A key without a lease blocks a lock or an election. ``key`` is that key."""
+    """An ordinary key blocks a lock or an election. ``key`` is that key."""
 
     def __init__(self, text: str, *, key: str | None = None) -> None:
         super().__init__(text)

@@ -13,7 +13,7 @@ from .._outage import Outage
 from .._runtime import Deadline, Job, Work
 from ..errors import LockLost, Timeout
 from .acquisition import Acquisition
-from .holder import Holder, read_holder
+from .holder import Contest, Holder, read_holder
 from .observer import Observer
 from .waiter import Waiter
 
@@ -21,13 +21,14 @@ from .waiter import Waiter
 class Contender:
     """The logic of the lock and election classes, which document it."""
 
-    def __init__(self, client: Client, name: str, ttl: float) -> None:
-        if not name:
+    def __init__(self, client: Client, contest: Contest, ttl: float) -> None:
+        if not contest.name:
             raise ValueError("a name must not be empty")
-        self.name = _pairs.check_key(name)
+        self.name = _pairs.check_key(contest.name)
+        self._contest = contest
         self._client = client
         self._ttl = ttl
-        self._waiter = Waiter(client, self.name, ttl)
+        self._waiter = Waiter(client, contest, ttl)
         # Callers that share this object take turns, even after a lease is lost.
         self._turn: object | None = None
         self._turn_ended = client.runtime.signal()
@@ -38,7 +39,7 @@ class Contender:
 
     def after_fork(self) -> None:
         """Makes the child a contender of its own. It can still read its parent's token."""
-        self._waiter = Waiter(self._client, self.name, self._ttl)
+        self._waiter = Waiter(self._client, self._contest, self._ttl)
         self._turn = None
         self._turn_ended = self._client.runtime.signal()
         self._leaving = None
@@ -60,7 +61,7 @@ class Contender:
         return acquisition is None or await acquisition.lease.wait_lost(timeout)
 
     async def holder(self) -> Holder | None:
-        return await read_holder(self._client, self.name)
+        return await read_holder(self._client, self._contest)
 
     async def acquire(self, value: str | None, timeout: float | None) -> bool:
         if timeout is not None and timeout < 0:
@@ -146,7 +147,7 @@ class Contender:
             raise answer.refusal()
 
     def observe(self) -> Observer:
-        return Observer(self._client, self.name)
+        return Observer(self._client, self._contest)
 
     def _current(self) -> Acquisition:
         acquisition = self._acquisition

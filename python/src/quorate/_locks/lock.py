@@ -6,7 +6,7 @@ from .._cluster import Endpoints, connect
 from .._local import Local
 from .._runtime.blocking import run
 from .contender import Contender, endpoints_and_name
-from .holder import Holder
+from .holder import Contest, Holder
 
 
 class _Contender(Local):
@@ -17,7 +17,8 @@ class _Contender(Local):
     ) -> None:
         endpoints, name = endpoints_and_name(endpoints, name, type(self).__name__)
         self._cluster = connect(endpoints)
-        self._core = Contender(self._cluster._client, name, ttl)
+        contest = Contest(name, is_election=isinstance(self, Election))
+        self._core = Contender(self._cluster._client, contest, ttl)
 
     def __repr__(self) -> str:
         return f"<{type(self).__name__} {self._core.name!r} of {self._cluster!r}>"
@@ -113,6 +114,9 @@ class Election(_Contender):
 
     A crashed or disconnected leader loses its leadership after ``ttl`` seconds. One thread may
     campaign and resign, while any thread uses the other methods.
+
+    If the oldest key below ``name/`` is no candidate's, such as a registration, the calls raise
+    :class:`LockBlocked`.
     """
 
     def __enter__(self) -> Election:

@@ -6,17 +6,17 @@ from .._runtime import Deadline
 from .._watch import WatchCore
 from ..codecs import BYTES
 from ..errors import Compacted
-from .holder import Holder, read_holder
+from .holder import Contest, Holder, read_holder
 
 
 class Observer:
     """The leaders of an election."""
 
-    def __init__(self, client: Client, name: str) -> None:
+    def __init__(self, client: Client, contest: Contest) -> None:
         self.leader: Holder | None = None
         self._client = client
-        self._name = name
-        self._outage = Outage(client, f"the observer of {name!r}")
+        self._contest = contest
+        self._outage = Outage(client, f"the observer of {contest.name!r}")
         self._changes: WatchCore[bytes] | None = None
 
     async def advance(self, timeout: float | None) -> bool:
@@ -47,7 +47,7 @@ class Observer:
 
     async def _begin(self, deadline: Deadline) -> None:
         # The watch comes first, so that no change after the read is missed.
-        prefix = f"{self._name}/"
+        prefix = f"{self._contest.name}/"
         self._changes = WatchCore(self._client, "", prefix, BYTES, None, timeout=deadline.left())
         await self._changes.begin()
         await self._read_leader(deadline)
@@ -70,6 +70,6 @@ class Observer:
     async def _read_leader(self, deadline: Deadline) -> None:
         async def read() -> Holder | None:
             seconds = self._outage.request_seconds(deadline.left())
-            return await read_holder(self._client, self._name, seconds)
+            return await read_holder(self._client, self._contest, seconds)
 
         self.leader = await self._outage.retry(read, deadline)

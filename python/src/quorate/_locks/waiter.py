@@ -12,7 +12,7 @@ from .._client import Answer, Client, path
 from .._outage import OUTAGES, Outage
 from .._runtime import Deadline
 from ..errors import LockLost, OutcomeUnknown, QuorateError
-from .holder import read_holder
+from .holder import Contest, read_holder
 from .lease import LeaseCore
 
 #: The maximum time that one request waits for a lock.
@@ -22,11 +22,12 @@ _WAIT_SECONDS = 5.0
 class Waiter:
     """The place of one contender in the queue. Only one caller at a time may use it."""
 
-    def __init__(self, client: Client, name: str, ttl: float) -> None:
+    def __init__(self, client: Client, contest: Contest, ttl: float) -> None:
         self._client = client
-        self._name = name
+        self._contest = contest
+        self._name = contest.name
         self._ttl = ttl
-        self._outage = Outage(client, f"the contender for {name!r}")
+        self._outage = Outage(client, f"the contender for {contest.name!r}")
         #: The lease whose key may be in the queue. It stays here until it is revoked or holds.
         self._lease: LeaseCore | None = None
         #: The outage that has ended the last wait, if any.
@@ -128,7 +129,7 @@ class Waiter:
 
         if answer.status == 423:
             # This read raises LockBlocked if the wait would never end.
-            await read_holder(self._client, self._name, self._request_seconds(deadline))
+            await read_holder(self._client, self._contest, self._request_seconds(deadline))
         return answer
 
     def _request_seconds(self, deadline: Deadline, wait: float = 0.0) -> float:

@@ -4,7 +4,7 @@ from collections.abc import AsyncGenerator
 
 from .._local import Local
 from .._locks.contender import Contender, endpoints_and_name
-from .._locks.holder import Holder
+from .._locks.holder import Contest, Holder
 from .._locks.lease import LeaseCore
 from ._base import ClusterUser, Endpoints, Opened
 
@@ -45,7 +45,8 @@ class _Contender(Local, ClusterUser):
     ) -> None:
         endpoints, name = endpoints_and_name(endpoints, name, type(self).__name__)
         super().__init__(endpoints)
-        self._core = Contender(self._client, name, ttl)
+        contest = Contest(name, is_election=isinstance(self, Election))
+        self._core = Contender(self._client, contest, ttl)
 
     @property
     def token(self) -> int:
