@@ -113,6 +113,10 @@ PROGRAMS = {
             registered = d.entry("a")
             in_children(lambda _: registration.close())
             assert d.entry("a") == registered
+
+            in_children(lambda _: d.set("a", "2"))
+            assert d["a"] == "2"
+        assert "a" not in d
     """,
 }
 

@@ -60,3 +60,35 @@ def test_the_default_codec_of_a_dictionary_keeps_each_text(d: DistDict[str]) -> 
 def test_json_that_python_cannot_parse_is_not_returned_as_text() -> None:
     with pytest.raises(CodecError):
         JSON.read(b"[" * 1_000_000 + b"]" * 1_000_000)
+
+
+def test_a_message_is_a_number_only_if_it_keeps_its_text(cluster: Cluster, prefix: str) -> None:
+    refused = ["12e4567", "3.10", "1e3", "1E+16", "-0", "0.1000000000000000000001"]
+    read = {"7": 7, "-2.5": -2.5, "1e+16": 1e16, "7\n": 7, "007": "007", "[3.10]": [3.1]}
+    Queue(cluster, prefix, codec="text").put_many([*refused, *read])
+
+    messages = Queue(cluster, prefix).peek(100)
+    for message in messages[: len(refused)]:
+        with pytest.raises(CodecError, match='codec="text"'):
+            message.message
+    assert [message.message for message in messages[len(refused) :]] == list(read.values())
+
+    # Stored values depend on the rule of the dictionary.
+    assert JSON.read(b"3.10") == 3.1
+
+
+@pytest.mark.parametrize("stored", ['{"a": 1, "b": [2]}', "7\n", '"Ada"', "1e3", '"\\u00fc"'])
+def test_a_condition_accepts_the_value_that_was_read(
+    cluster: Cluster, d: DistDict[str], prefix: str, stored: str
+) -> None:
+    d.update({"k": stored, "one": " 1"})
+    values = DistDict(cluster, prefix=prefix, codec="json")
+    read = values["k"]
+
+    for false in {"one": 2}, {"one": True}, {"missing": 1}:
+        assert values.transact(if_values={"k": read, **false}, set={"done": 1}) is None
+    assert values.transact(if_values={"k": read}, if_revisions={"one": None}) is None
+    assert "done" not in d
+
+    assert values.transact(if_values={"k": read, "one": 1}, set={"done": 1})
+    assert d["done"] == "1"

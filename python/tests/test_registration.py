@@ -41,6 +41,58 @@ def test_a_lost_key_returns(package, services, cluster, d, prefix, loss):
     assert "a" not in d
 
 
+UPDATES = {
+    "registration": lambda services, registration: registration.set("new"),
+    "set": lambda services, _: services.set("a", "new"),
+    "keep_ttl": lambda services, _: services.set("a", "new", keep_ttl=True),
+    "transact": lambda services, _: services.transact(set={"a": "new"}, keep_ttl=True),
+}
+
+
+@pytest.mark.parametrize("update", UPDATES)
+def test_an_update_keeps_the_lease_and_returns_after_a_loss(package, services, d, update):
+    registration = package.open(services.register, "a", "old", ttl=HOUR)
+    package.call(UPDATES[update], services, registration)
+    assert d["a"] == "new" and d.ttl("a")
+
+    del d["a"]
+    wait_for(lambda: "a" in d)
+    assert d["a"] == "new"
+
+    package.call(registration.close)
+    assert "a" not in d
+    with pytest.raises(RuntimeError, match="is closed"):
+        package.call(registration.set, "late")
+
+    package.call(services.set, "a", "permanent")
+    assert d.ttl("a") is None
+
+
+def test_a_key_returns_with_the_update_of_another_client(package, services, d):
+    registration = package.open(services.register, "a", "old", ttl=HOUR)
+    d.set("a", "new", keep_ttl=True)
+    wait_for(lambda: registration._core._value.data == b"new")
+
+    del d["a"]
+    wait_for(lambda: "a" in d)
+    assert d["a"] == "new"
+
+
+def test_no_write_of_its_dictionary_takes_a_key_from_its_lease(package, services, d):
+    package.open(services.register, "a", "old", ttl=HOUR)
+    entry = d.entry("a")
+    for write in [
+        lambda: services.set("a", "new", ttl=HOUR),
+        lambda: services.update({"a": "new"}),
+        lambda: services.update({"a": "new"}, atomic=False),
+        lambda: services.transact(set={"a": "new"}),
+        lambda: services.compare_and_set("a", "new", entry.revision),
+    ]:
+        with pytest.raises(ValueError, match="'a' is registered"):
+            package.call(write)
+    assert d.entry("a") == entry
+
+
 def test_a_successor_keeps_the_key(package, services, d):
     first = package.open(services.register, "a", "first", ttl=HOUR)
     with d.watch() as changes, d.register("a", "second", ttl=HOUR):

@@ -16,6 +16,9 @@ and ``"json"``.
 ``"json"`` reads by the rule of the REST API: valid JSON is its value, and other text is a string.
 A key therefore stores a string without quotes, unless that string is valid JSON itself.
 In a message, a string always keeps its quotes, so that any JSON parser can read it.
+
+A message that is only a number must be spelled as Python writes it. Any other, such as the hash
+``12e4567`` or the version ``3.10``, is probably text, and raises :class:`CodecError`.
 """
 
 import json
@@ -60,6 +63,17 @@ class Codec[V]:
         if not isinstance(data, (bytes, bytearray, memoryview)):
             raise TypeError(f"the codec's 'dump' must return bytes, not {type(data).__name__}")
         return bytes(data)
+
+    def _is_form_of(self, stored: bytes, value: V) -> bool:
+        """Returns whether ``stored`` decodes to what a reader would get for ``value``."""
+        try:
+            found = self.load(stored)
+            expected = self.load(self.write(value))
+            # Python takes True for equal to 1.
+            return type(found) is type(expected) and bool(found == expected)
+        except Exception:
+            # A custom codec can raise any exception, and so can the comparison of its values.
+            return False
 
 
 def _dump_text(value: str) -> bytes:
@@ -111,6 +125,16 @@ def _load_json(data: bytes) -> Any:
         return text
 
 
+def _load_json_message(data: bytes) -> Any:
+    value = _load_json(data)
+    if type(value) in (int, float) and repr(value).encode() != data.strip():
+        raise ValueError(
+            f"it would become the number {value!r}, which is not its text; to receive lines of "
+            'text, pass codec="text"'
+        )
+    return value
+
+
 def _refuse_constant(name: str) -> None:
     raise json.JSONDecodeError("NaN and infinity are not JSON", name, 0)
 
@@ -131,7 +155,7 @@ _VALIDATOR = json.JSONDecoder(parse_constant=_refuse_constant, parse_int=str)
 TEXT: Codec[str] = Codec(_dump_text, bytes.decode)
 JSON: Codec[Any] = Codec(_dump_json_or_text, _load_json)
 #: The form of ``"json"`` for messages. Strings keep their quotes, so any JSON parser reads them.
-_MESSAGE_JSON: Codec[Any] = Codec(_dump_json, _load_json)
+_MESSAGE_JSON: Codec[Any] = Codec(_dump_json, _load_json_message)
 BYTES: Codec[bytes] = Codec(_dump_bytes, bytes)
 
 _NAMED = {"text": TEXT, "json": JSON, "bytes": BYTES}

@@ -357,7 +357,7 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
         """Atomically changes keys, acknowledges jobs and sends messages, if all conditions hold.
 
         - ``if_revisions``: the required :attr:`Entry.revision` of keys. ``None`` means missing.
-        - ``if_values``: the required values of keys, which are compared as encoded bytes.
+        - ``if_values``: the required values of keys, which are compared after decoding.
         - ``ack``: deliveries. If one is no longer valid, the call raises :class:`DeliveryLost`.
         - ``send``: results of :meth:`Queue.message`.
         - ``ttl``: the lifetime of all keys in ``set``, as in :meth:`set`.
@@ -393,10 +393,12 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
         """
         return Mirror(run(self._store.mirror(blocking_listener(on_change))))
 
-    def register(self, key: str, value: V, *, ttl: float = 10) -> Registration:
+    def register(self, key: str, value: V, *, ttl: float = 10) -> Registration[V]:
         """Sets a key that lasts until its :class:`Registration` is closed, or the process ends.
 
-        After a crash, the key expires within ``ttl`` seconds.
+        After a crash, the key expires within ``ttl`` seconds. Meanwhile, ``d[key] = value`` acts
+        like :meth:`Registration.set`. This dictionary's other writes to the key need ``keep_ttl``,
+        and raise :class:`ValueError` without it, because the key would outlast the registration.
 
         The user must be allowed to read the key, because the registration checks it regularly.
         """

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple, cast
 from .. import _arguments, _pairs
 from .._client import Answer, Client, is_refusal, path
 from .._runtime import whole_seconds
-from ..codecs import JSON, TEXT, Codec
+from ..codecs import BYTES, JSON, TEXT, Codec
 from ..errors import LockLost, QuorateError
 from . import counter
 
@@ -108,18 +108,21 @@ class Span(NamedTuple):
 class Store[V]:
     """The logic of both dictionary classes, which document it."""
 
-    def __init__(
-        self, client: Client, prefix: str, codec: Codec[V], fence: Mapping[str, str] = {}
-    ) -> None:
+    def __init__(self, client: Client, prefix: str, codec: Codec[V]) -> None:
         self.client = client
         self.codec = codec
         self._prefix = _arguments.text("prefix", prefix)
-        self._fence = fence
+        self._fence: Mapping[str, str] = {}
+        #: The open registrations of this dictionary and its fenced views, by their full keys.
+        self._registrations: dict[str, RegistrationCore] = {}
         # Other codecs may write bytes that are not UTF-8, which would need a second request.
         self._encoding = "text" if codec is TEXT or codec is JSON else "base64"
 
     def fenced(self, fence: Mapping[str, str]) -> Store[V]:
-        return Store(self.client, self._prefix, self.codec, fence)
+        view = Store(self.client, self._prefix, self.codec)
+        view._fence = fence
+        view._registrations = self._registrations
+        return view
 
     def settings(self) -> tuple[str, Codec[V]]:
         """Returns the prefix and the codec, from which another process builds its store."""
@@ -148,7 +151,10 @@ class Store[V]:
     async def set(self, key: str, value: V, ttl: Ttl, keep_ttl: bool) -> None:
         if keep_ttl:
             await self.transact(Transaction({}, {}, {key: value}, (), (), (), ttl, keep_ttl))
+        elif (registration := self._registration_of(key)) and ttl is None and not self._fence:
+            await registration.set(value)
         else:
+            self._check_unregistered(key)
             self._expect(await self._put(key, value, {}, ttl))
 
     async def increment(self, key: str, by: int, ttl: Ttl) -> int:
@@ -206,6 +212,7 @@ class Store[V]:
             txn = Transaction({key: revision}, {}, {key: value}, (), (), (), ttl, keep_ttl)
             return await self.transact(txn)
 
+        self._check_unregistered(key)
         condition = {"if-none-match": "*"} if revision is None else {"if-match": f'"{revision}"'}
         answer = await self._put(key, value, condition, ttl)
         if answer.status == 412:
@@ -229,16 +236,8 @@ class Store[V]:
     # Many keys.
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
-        # The empty key never exists, but looking it up is allowed.
-        listed = _arguments.keys("keys", keys)
-        names = {self._full(key): key for key in listed if key != "" or self._prefix}
-
-        async def read_at(full: str, revision: int) -> Fields | None:
-            answer = await self._find(names[full], revision)
-            return None if answer is None else answer.body
-
-        found = await lookup(self.client, list(names), read_at)
-        return {names[full]: self._value(names[full], fields) for full, fields in found.items()}
+        found = await self._lookup(_arguments.keys("keys", keys))
+        return {key: self._value(key, fields) for key, fields in found.items()}
 
     async def count(self, prefix: str, after: str | None = None) -> int:
         query = {"prefix": self._with_prefix(prefix), "count_only": "true"}
@@ -319,13 +318,37 @@ class Store[V]:
                 "a registration would outlast the lock of this fenced view; register the key in "
                 "the dictionary itself"
             )
-        data = self.codec.write(value)
-        return await RegistrationCore(self.client, self._full(key), data, ttl).begin()
+        core = RegistrationCore(self.client, self._full(key), self.codec, ttl, self._registrations)
+        return await core.begin(value)
 
     # Helpers.
 
+    async def _lookup(self, keys: Iterable[str]) -> dict[str, Fields]:
+        """Returns those of the keys that exist, at a single revision."""
+        # The empty key never exists, but looking it up is allowed.
+        names = {self._full(key): key for key in keys if key != "" or self._prefix}
+
+        async def read_at(full: str, revision: int) -> Fields | None:
+            answer = await self._find(names[full], revision)
+            return None if answer is None else answer.body
+
+        found = await lookup(self.client, list(names), read_at)
+        return {names[full]: fields for full, fields in found.items()}
+
+    def _registration_of(self, key: str) -> RegistrationCore | None:
+        return self._registrations.get(self._full(key)) if self._registrations else None
+
+    def _check_unregistered(self, key: str) -> None:
+        """Refuses a write that would take a registered key from its lease."""
+        if self._registration_of(key) is not None:
+            raise ValueError(
+                f"{key!r} is registered, and this write would make it outlast its registration; "
+                "use the Registration's set, or pass keep_ttl=True"
+            )
+
     def _encode_pair(self, pair: Any) -> tuple[str, bytes]:
         key, value = split(pair)
+        self._check_unregistered(key)
         return self._full(key), self.codec.write(value)
 
     async def _put_all(self, pairs: list[tuple[str, bytes]]) -> None:
@@ -399,6 +422,10 @@ class Store[V]:
         if txn.keep_ttl and txn.ttl is not None:
             raise TypeError("'keep_ttl' keeps the expiry, and 'ttl' replaces it; pass one of them")
 
+        if not txn.keep_ttl:
+            for key in txn.set:
+                self._check_unregistered(key)
+
         body = {"if": self._conditions(txn), "then": self._operations(txn)}
 
         deliveries = list(txn.ack)
@@ -419,6 +446,9 @@ class Store[V]:
             query["keep_ttl"] = "true"
 
         answer = await self._write("POST", "/txn", query, body)
+        while answer.body.get("succeeded") is False and await self._respell_values(txn, body):
+            answer = await self._write("POST", "/txn", query, body)
+
         if answer.kind == "KeyNotFound":
             raise await self._first_missing(list(txn.set))
         if answer.status != 200:
@@ -427,15 +457,44 @@ class Store[V]:
             raise refusal(answer, fix) if is_about_topics else explain(answer, fix)
         if not answer.body["succeeded"]:
             return None
+
+        for key, value in txn.set.items():
+            if registration := self._registration_of(key):
+                registration.on_written(self.codec.write(value))
         return int(answer.body["revision"])
 
+    async def _respell_values(self, txn: Transaction, body: dict[str, Any]) -> bool:
+        """Gives the conditions on values the stored bytes, if those decode to the same values.
+
+        The cluster compares bytes, but another client may have written the same JSON with a space.
+        Returns whether the transaction has changed, so that it may now succeed.
+        """
+        if not txn.if_values or self.codec is TEXT or self.codec is BYTES:
+            return False
+
+        stored = await self._lookup(txn.if_values)
+        conditions = self._revision_conditions(txn)
+        for key, value in txn.if_values.items():
+            data = _pairs.raw(stored[key], "value") if key in stored else None
+            if data is None or not self.codec._is_form_of(data, value):
+                return False
+            conditions.append(_pair_fields(self._full(key), data))
+
+        has_changed: bool = conditions != body["if"]
+        body["if"] = conditions
+        return has_changed
+
     def _conditions(self, txn: Transaction) -> list[dict[str, Any]]:
+        conditions = self._revision_conditions(txn)
+        for key, value in txn.if_values.items():
+            conditions.append(_pair_fields(self._full(key), self.codec.write(value)))
+        return conditions
+
+    def _revision_conditions(self, txn: Transaction) -> list[dict[str, Any]]:
         conditions = []
         for key, revision in txn.if_revisions.items():
             required = _revision("if_revisions", revision) if revision else 0
             conditions.append({**self._key(key), "revision": required})
-        for key, value in txn.if_values.items():
-            conditions.append(_pair_fields(self._full(key), self.codec.write(value)))
         return conditions
 
     def _operations(self, txn: Transaction) -> list[dict[str, Any]]:

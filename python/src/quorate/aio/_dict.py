@@ -197,7 +197,7 @@ class DistDict[V = Any](ClusterUser):
         listener = async_listener(on_change)
         return Mirror(self._cluster, lambda: self._store.mirror(listener))
 
-    def register(self, key: str, value: V, *, ttl: float = 10) -> Registration:
+    def register(self, key: str, value: V, *, ttl: float = 10) -> Registration[V]:
         """Returns a registration, which begins with ``await`` or ``async with``."""
         return Registration(self._cluster, lambda: self._store.register(key, value, ttl))
 

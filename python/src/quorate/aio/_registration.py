@@ -1,13 +1,14 @@
 """The registration for asyncio."""
 
 import warnings
+from typing import Any
 
 from .._local import Local
 from .._registration import RegistrationCore
 from ._base import Opened
 
 
-class Registration(Local, Opened[RegistrationCore]):
+class Registration[V = Any](Local, Opened[RegistrationCore]):
     """The asynchronous form of :class:`quorate.Registration`. A cancelled start leaves no key."""
 
     def __del__(self) -> None:
@@ -15,6 +16,9 @@ class Registration(Local, Opened[RegistrationCore]):
         if not getattr(self, "_was_awaited", True):
             text = "register was never awaited, so it has set no key; use await or async with"
             warnings.warn(text, RuntimeWarning, stacklevel=1)
+
+    async def set(self, value: V) -> None:
+        await self._core.set(value)
 
     async def _end(self) -> None:
         if self._opened is not None:

@@ -138,7 +138,7 @@ def find_binary() -> Path:
 def _find_in(wheel: importlib.metadata.Distribution) -> Path | None:
     # After `pip install --target`, the program is beside the metadata, but the record has a path
     # two folders above. Another program may lie there.
-    recorded = [file for file in wheel.files or [] if file.match("bin/quorate")]
+    recorded = [str(file) for file in wheel.files or [] if file.match("bin/quorate")]
     for file in ["bin/quorate", *recorded]:
         path = Path(str(wheel.locate_file(file)))
         if recorded and path.is_file():
