@@ -186,6 +186,28 @@ def test_a_worker_that_handles_sigterm_ends_the_process(model: Model, call: str)
     assert "job_timeout" in model.bodies("POST /nack")[0]["error"]
 
 
+@pytest.mark.parametrize("reason", ["timeout", "signals"])
+def test_the_subprocesses_of_a_job_end_with_their_worker(model: Model, reason: str) -> None:
+    # Each process inherits the pipe of the output, which therefore ends only with the last one.
+    source = f"""if True:
+        import subprocess
+        from quorate._queue import signals
+
+        def handle(job):
+            with subprocess.Popen("(sleep 90 & wait) & wait", shell=True, start_new_session=True):
+                while {reason == "signals"}:
+                    os.kill(os.getpid(), signal.SIGTERM)
+                    threading.Event().wait(0.05)
+
+        signals._COPY_SECONDS = 0
+        Queue("jobs").work(handle, job_timeout={0.5 if reason == "timeout" else None})
+    """
+    model.add(b"1")
+
+    # The worker shares its process group with this process, which survives.
+    assert run_program(model, source).returncode == (1 if reason == "timeout" else 143)
+
+
 def test_a_blocked_stream_does_not_prevent_the_exit(model: Model) -> None:
     source = """if True:
         from quorate._queue import signals

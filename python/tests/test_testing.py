@@ -13,8 +13,8 @@ import tomllib
 from pathlib import Path
 
 import pytest
-from packaging.requirements import Requirement
 from members import wait_for
+from packaging.requirements import Requirement
 
 import quorate
 from quorate import Cluster, DeliveryLost, DistDict, Queue, QuorateError, Unavailable, aio, testing

@@ -144,8 +144,7 @@ class RegistrationCore:
 
         self._is_closed = True
         self._changed.notify()
-        if self._registry.get(self.key) is self:
-            self._registry.pop(self.key, None)
+        self._maybe_unlist()
         if self._job is not None:
             self._job.cancel()
 
@@ -163,6 +162,10 @@ class RegistrationCore:
             )
         _expect(answer)
 
+    def _maybe_unlist(self) -> None:
+        if self._is_closed and self._registry.get(self.key) is self:
+            self._registry.pop(self.key, None)
+
     def _is_over(self) -> bool:
         # A greenlet survives a fork.
         return self._is_closed or not self._process.is_current()
@@ -172,6 +175,7 @@ class RegistrationCore:
         while not self._is_over():
             # A second registration of the key replaces this one's entry only until it is closed.
             self._registry.setdefault(self.key, self)
+            self._maybe_unlist()
 
             lease = self._leases[-1]
             await lease.wait_lost(_INTERVAL * lease.ttl)

@@ -16,6 +16,7 @@ from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import Any
 
+from .descendants import exit_with_descendants
 from .topic import LOG
 
 
@@ -73,7 +74,7 @@ def listening(listener: Listener) -> Iterator[None]:
         if not _listeners:
             # An orderly exit would wait for the threads of the jobs.
             if listener.interrupt_status is not None:
-                os._exit(listener.interrupt_status)
+                exit_with_descendants(listener.interrupt_status)
             if listener.exit_reason is not None:
                 _exit(listener.exit_reason)
             _restore()
@@ -98,7 +99,7 @@ def _exit(reason: str) -> None:
         writer.start()
         writer.join(_FLUSH_SECONDS)
     finally:
-        os._exit(1)
+        exit_with_descendants(1)
 
 
 def _write_output(reason: str) -> None:
@@ -139,7 +140,7 @@ def _interrupt(status: int) -> None:
 
     def exit_later() -> None:
         time.sleep(INTERRUPTION_SECONDS)
-        os._exit(status)
+        exit_with_descendants(status)
 
     # Unlike `threading`, this function takes no lock, which the main thread might hold now.
     _thread.start_new_thread(exit_later, ())
