@@ -2,7 +2,11 @@
 
 import asyncio
 import contextlib
+import copy
+import multiprocessing
+import tempfile
 import threading
+from concurrent.futures import ProcessPoolExecutor
 from datetime import timedelta
 from types import SimpleNamespace
 
@@ -158,3 +162,81 @@ def test_a_false_condition_ends_in_a_dead_letter(cluster, d, prefix):
     (job,) = q.peek(state="dead")
     assert (job.message, job.count, job.dead_reason) == ("pay", 5, "permanent_failure")
     assert FIX in job.last_error and "a condition was false" in job.last_error
+
+
+def in_pool(method):
+    def run(function, *arguments):
+        with ProcessPoolExecutor(1, multiprocessing.get_context(method)) as pool:
+            pool.submit(function, *arguments).result()
+
+    return run
+
+
+def in_fork(function, *arguments):
+    """Passes the arguments without pickling them, and ignores the result."""
+    child = multiprocessing.get_context("fork").Process(target=function, args=arguments)
+    child.start()
+    child.join()
+
+
+def in_deep_copy(function, d, q, job, steps):
+    function(d, q, copy.deepcopy(job), steps)
+
+
+def follow(d, q, job, steps):
+    for step in steps:
+        if step == "ack":
+            q.ack(job)
+        else:
+            d.transact(ack=[job], **(FALSE if step == "false" else {}))
+
+
+@pytest.mark.filterwarnings("ignore:.*fork.*:DeprecationWarning")
+@pytest.mark.parametrize("elsewhere", [in_pool("spawn"), in_fork, in_deep_copy])
+@pytest.mark.parametrize(
+    ("in_copy", "in_handler", "report"),
+    [
+        ([], [], "ack"),
+        (["false"], [], "nack"),
+        (["true"], [], None),
+        (["false", "ack"], [], None),
+        (["false"], ["true"], None),
+    ],
+)
+def test_the_worker_learns_what_a_copy_of_its_job_has_done(
+    model, elsewhere, in_copy, in_handler, report, tmp_path, monkeypatch
+):
+    stop = threading.Event()
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
+
+    def handle(job):
+        stop.set()
+        elsewhere(follow, d, q, job, in_copy)
+        follow(d, q, job, in_handler)
+        model.heard.clear()
+
+    model.add(b"1")
+    with DistDict(model.endpoint) as d, Queue(model.endpoint, "jobs", timeout=TIMEOUT) as q:
+        q.work(handle, stop=stop)
+
+    assert [route for route, _ in model.heard] == ([f"POST /{report}"] if report else [])
+    assert report != "nack" or "a condition was false" in failure(model)["error"]
+    assert not list(tmp_path.glob("quorate-job-*"))
+
+
+def test_a_copy_that_cannot_reach_its_worker_refuses_to_transact(model, tmp_path, monkeypatch):
+    stop = threading.Event()
+    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "missing"))
+
+    def handle(job):
+        stop.set()
+        d.transact(ack=[copy.deepcopy(job)])
+
+    model.add(b"1", b"2")
+    with DistDict(model.endpoint) as d, Queue(model.endpoint, "jobs", timeout=TIMEOUT) as q:
+        q.work(handle, stop=stop)
+        assert "could not learn" in model.bodies("POST /nack")[0]["error"]
+        assert not model.bodies("POST /txn")
+
+        # No worker decides the fate of this job.
+        assert d.transact(ack=[copy.deepcopy(q.take(ack_within=60))])

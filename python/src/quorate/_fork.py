@@ -27,6 +27,10 @@ class Process:
         """Returns ``False`` in a forked child of this process."""
         return self is current()
 
+    def lock(self) -> threading.Lock:
+        """Returns a lock of this process, which no thread of a parent can have left locked."""
+        return _locks.setdefault(self.id, threading.Lock())
+
 
 class Follower(Protocol):
     """An object with state that a child must not share with its parent."""
@@ -45,7 +49,7 @@ class Resumable(Protocol):
 _process = Process()
 _followers: weakref.WeakSet[Follower] = weakref.WeakSet()
 _resumables: weakref.WeakSet[Resumable] = weakref.WeakSet()
-#: Each child creates its own lock, because a thread of the parent may have held an inherited one.
+#: The locks by their process ids.
 _locks: dict[int, threading.Lock] = {}
 
 
@@ -72,7 +76,7 @@ def _on_fork(has_missed_fork: bool = False) -> None:
     global _process
     process = Process(has_missed_fork)
 
-    with _locks.setdefault(process.id, threading.Lock()):
+    with process.lock():
         # Another thread of this child may have been first.
         if _process.id == process.id:
             return

@@ -10,6 +10,7 @@ from typing import Any, Literal
 from .._runtime import check_seconds
 from ..codecs import _MESSAGE_JSON, JSON, Codec, named
 from ..errors import CodecError
+from .progress import Progress
 
 State = Literal["waiting", "delayed", "running", "dead"]
 
@@ -45,27 +46,13 @@ class Message[V]:
 
 
 @dataclass(frozen=True)
-class TransactionFailure:
-    """The reason why a transaction has not acknowledged its job."""
-
-    text: str
-    #: False if the transaction has met an outage, or may have succeeded.
-    is_definite: bool
-
-
-@dataclass(slots=True)
-class Progress:
-    """The client's knowledge of a delivery."""
-
-    #: True once the delivery was acknowledged, given back or found to be invalid.
-    is_settled: bool = False
-    #: The failure of the last transaction with this delivery. It is void once that is settled.
-    transaction_failure: TransactionFailure | None = None
-
-
-@dataclass(frozen=True)
 class Delivery[V](Message[V]):
-    """A message that awaits :meth:`Queue.ack`."""
+    """A message that awaits :meth:`Queue.ack`.
+
+    A handler can pass its job to another process of the same host, as with a process pool, and
+    wait for it. The worker learns of that process's transactions through a temporary file. If a
+    copy cannot reach that file, ``transact`` raises :class:`RuntimeError` and changes nothing.
+    """
 
     #: The unique number of this delivery.
     number: int

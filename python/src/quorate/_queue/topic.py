@@ -359,7 +359,7 @@ class Topic[V]:
         listed = _list_deliveries(deliveries)
         unknown = set(await end(numbers(listed, self.name)))
         for delivery in listed:
-            delivery._progress.is_settled = True
+            delivery._progress.on_settled()
         return [delivery for delivery in listed if delivery.number in unknown]
 
     async def give_back(self, deliveries: Iterable[Delivery[V]], nack: Nack) -> list[Delivery[V]]:

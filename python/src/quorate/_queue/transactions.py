@@ -14,9 +14,15 @@ from .._client import is_refusal
 from ..errors import CodecError, QuorateError
 
 # Each dictionary imports this module, but only a transaction needs the messages.
-lazy from .messages import Delivery, TransactionFailure, describe
+lazy from .messages import Delivery, describe
+lazy from .progress import TransactionFailure
 
 _NOT_RUN = "it has invalid arguments, or was never awaited"
+_UNKNOWN_TO_WORKER = (
+    "the job's worker could not learn the result of this transaction, so nothing was changed: the "
+    "job's handler has ended, or this process cannot write the worker's temporary file; return the "
+    "result to the handler, and call transact there"
+)
 
 
 def marks_jobs[Method: Callable[..., Any]](transact: Method) -> Method:
@@ -27,7 +33,8 @@ def marks_jobs[Method: Callable[..., Any]](transact: Method) -> Method:
         is_single = not isinstance(ack, Iterable)
         listed = [ack] if is_single else list(ack)
         jobs = [job for job in listed if isinstance(job, Delivery)]
-        _record(jobs, TransactionFailure(_NOT_RUN, is_definite=True))
+        if not _record(jobs, TransactionFailure(_NOT_RUN, is_definite=True)):
+            raise RuntimeError(_UNKNOWN_TO_WORKER)
 
         if is_single or len(jobs) < len(listed):
             raise TypeError("'ack' must be a collection of deliveries, such as ack=[job]")
@@ -53,13 +60,14 @@ async def record_outcome(
         return None
 
     for job in jobs:
-        job._progress.is_settled = True
+        job._progress.on_settled()
     return revision
 
 
-def _record(jobs: Iterable[Delivery[Any]], failure: TransactionFailure) -> None:
-    for job in jobs:
-        job._progress.transaction_failure = failure
+def _record(jobs: Iterable[Delivery[Any]], failure: TransactionFailure) -> bool:
+    """Returns whether the workers of all jobs will learn of the failure."""
+    results = [job._progress.on_transaction(failure) for job in jobs]
+    return all(results)
 
 
 def _is_definite(error: Exception) -> bool:

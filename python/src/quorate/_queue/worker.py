@@ -292,6 +292,7 @@ class Worker[V]:
         elif jobs:
             attempts = [Attempt(job) for job in jobs]
             for attempt in attempts:
+                attempt.delivery._progress.on_begun(self._process)
                 self._running[attempt.delivery.number] = attempt
             self._runner.start(attempts)
         self._on_slots_changed()
@@ -386,8 +387,10 @@ class Worker[V]:
 
     def _claim(self, attempt: Attempt) -> bool:
         """Returns whether the caller is the one that must report the job's result."""
-        is_first = self._running.pop(attempt.delivery.number, None) is not None
-        return is_first and not self.is_inherited()
+        if self._running.pop(attempt.delivery.number, None) is None or self.is_inherited():
+            return False
+        attempt.delivery._progress.on_ended()
+        return True
 
     def _time_out(self, attempt: Attempt) -> Nack:
         """Stops the worker, and returns the failure of the job."""
