@@ -241,7 +241,7 @@ def test_a_worker_survives_an_outage_and_releases_at_a_stop(
     with Queue(model.endpoint, "jobs", timeout=0.5) as q:
         worker = threading.Thread(target=lambda: q.work(handled.append, stop=stop))
         worker.start()
-        wait_for(lambda: "will retry" in caplog.text)
+        wait_for(lambda: "retrying" in caplog.text)
         q._cluster.timeout = TIMEOUT
         model.add(b"1")
         model.failing.clear()

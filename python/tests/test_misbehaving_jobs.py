@@ -6,6 +6,8 @@ The test therefore decides the order of events. The handlers are in ``workers``,
 
 A row has a short ``ack_within`` or ``job_timeout`` only if it waits for that time. Such a row also
 passes if a slow machine lets a good job exceed it.
+
+In the rows with an outage, the worker reaches the cluster through relays, and the test does not.
 """
 
 import contextlib
@@ -20,12 +22,13 @@ from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, field
 from functools import partial
 from pathlib import Path
-from typing import Callable, Dict, Iterator, List, Optional, Set
+from typing import Any, Callable, Dict, Iterator, List, Optional, Set
 
 import pytest
 from members import TIMEOUT, Members, wait_for
+from relay import Mode, Relay
 
-from quorate import Queue
+from quorate import Delivery, Queue
 
 PYTHON_KINDS = ["threads", "asyncio"]
 KINDS = [*PYTHON_KINDS, "rust", "exec"]
@@ -47,6 +50,10 @@ class Row:
     concurrency: int = 1
     ack_within: int = HOUR
     job_timeout: int = HOUR
+    #: The number of relays, of which the first is open. Without any, the worker has no outage.
+    relays: int = 0
+    #: The timeout of the worker's calls.
+    timeout: int = 15
 
 
 @dataclass(frozen=True)
@@ -77,6 +84,13 @@ class Cell:
         self.ends_at_timeout = kind in PYTHON_KINDS and row.job_timeout < HOUR
         self.restarts = 0
 
+        self.relays = [Relay(members.endpoints[0]) for _ in range(row.relays)]
+        for relay in self.relays:
+            self.cleanup.callback(relay.close)
+        if self.relays:
+            self.relays[0].switch(Mode.OPEN)
+            self._endpoints = ",".join(relay.endpoint for relay in self.relays)
+
     def start(self) -> None:
         # With a new port, no handler of an earlier process can connect.
         self._listener = self.cleanup.enter_context(socket.create_server(("127.0.0.1", 0)))
@@ -92,11 +106,12 @@ class Cell:
         if self._kind == "exec":
             options = f"--concurrency {row.concurrency} --backoff 1ms --max-backoff 1ms"
             options += f" --ack-within {row.ack_within}s --job-timeout {row.job_timeout}s"
+            options += f" --command-timeout {row.timeout}s"
             program = str(self._program)
             script = ["bash", str(HERE / "workers/obedient.sh"), str(port), program]
             return [program, "take", self.q.topic, *options.split(), "--exec", "--", *script]
 
-        numbers = map(str, [port, row.concurrency, row.ack_within, row.job_timeout])
+        numbers = map(str, [port, row.concurrency, row.ack_within, row.job_timeout, row.timeout])
         if self._kind == "rust":
             return [str(rust_worker(self._program)), self.q.topic, *numbers]
         handlers = str(HERE / "workers/obedient.py")
@@ -145,6 +160,26 @@ class Cell:
     def send_first_signal(self, number: int) -> None:
         self.process.send_signal(number)
         wait_for(lambda: "the running jobs" in self.output.read_text())
+
+    @contextlib.contextmanager
+    def outage(self, mode: Mode) -> Iterator[None]:
+        """Begins an outage. It ends after the block, once a whole call of the worker has failed."""
+        warnings = self.output.read_text().count("retrying")
+        self.relays[0].switch(mode)
+        yield
+        wait_for(lambda: self.output.read_text().count("retrying") > warnings)
+        self.relays[0].switch(Mode.OPEN)
+
+    def wait_until_taken(self, job_id: int) -> None:
+        wait_for(lambda: self.q.peek(ids=[job_id])[0].count > 0)
+
+    def take_as_rival(self, job_id: int) -> Delivery[str]:
+        """Takes one job once its delivery has expired, and leaves the others."""
+        others = []
+        while (rival := self.q.take(ack_within=HOUR, timeout=TIMEOUT)).id != job_id:
+            others.append(rival)
+        self.q.release_many(others)
+        return rival
 
     def check(self) -> None:
         """Lets the remaining jobs succeed, and checks the invariants of all rows."""
@@ -196,11 +231,7 @@ def block(cell: Cell) -> None:
     run = next(cell.runs())
     cell.reply(run, "block")
 
-    others = []
-    while (rival := cell.q.take(ack_within=HOUR, timeout=TIMEOUT)).id != run.id:
-        others.append(rival)
-    cell.last_error = rival.last_error
-    cell.q.release_many(others)
+    cell.last_error = cell.take_as_rival(run.id).last_error
     run.connection.close()
 
 
@@ -255,6 +286,83 @@ def purge(cell: Cell) -> None:
     cell.reply(run, "fail")
 
 
+def end_in_outage(action: str, cell: Cell) -> None:
+    """Ends the bad job while all members refuse connections. It must not run again."""
+    run = next(cell.runs())
+    with cell.outage(Mode.DOWN):
+        cell.reply(run, action)
+
+    for other in cell.runs():
+        assert other.id != run.id
+        cell.reply(other, "succeed")
+
+
+def lose_combined_answer(cell: Cell) -> None:
+    """Loses the answer to the write that acknowledges one job and takes the next."""
+    run = next(cell.runs())
+    with cell.outage(Mode.MUTE):
+        cell.reply(run, "succeed")
+        cell.wait_until_taken(cell.good[0])
+
+
+def send_to_idle_worker(mode: Mode, cell: Cell) -> None:
+    for run in cell.runs():
+        cell.reply(run, "succeed")
+    with cell.outage(mode):
+        cell.good.append(cell.q.put("good"))
+
+
+def lose_job_before_answer(cell: Cell) -> None:
+    """Lets a rival have a job before its worker learns of the take."""
+    run = next(cell.runs())
+    with cell.outage(Mode.MUTE):
+        cell.reply(run, "succeed")
+        cell.wait_until_taken(cell.good[0])
+        rival = cell.take_as_rival(cell.good[0])
+
+    run = next(cell.runs())
+    assert run.id != rival.id, "the job runs beside its rival"
+    cell.reply(run, "succeed")
+    cell.q.release(rival)
+
+
+def stop_in_outage(cell: Cell) -> None:
+    run = next(cell.runs())
+    cell.send_first_signal(signal.SIGTERM)
+    with cell.outage(Mode.DOWN):
+        cell.reply(run, "succeed")
+
+    assert cell.process.wait(TIMEOUT) == 0 and not cell.q.peek(ids=[run.id])
+    cell.start()
+
+
+def stop_in_endless_outage(cell: Cell) -> None:
+    run = next(cell.runs())
+    cell.send_first_signal(signal.SIGTERM)
+    cell.relays[0].switch(Mode.DOWN)
+    cell.reply(run, "succeed")
+
+    assert cell.process.wait(TIMEOUT) == 0 and "may run again" in cell.output.read_text()
+    cell.relays[0].switch(Mode.OPEN)
+    cell.start()
+
+
+def silence_member(cell: Cell) -> None:
+    """Expects an extension at the other member, long before the worker's timeout."""
+    silent, other = cell.relays
+    run = next(cell.runs())
+    silent.switch(Mode.MUTE)
+    other.switch(Mode.OPEN)
+
+    wait_for(lambda: other.has_heard)
+    silent.switch(Mode.OPEN)
+    cell.reply(run, "succeed")
+
+
+def in_outage(play: Callable[[Cell], None], *arguments: Any, **settings: Any) -> Row:
+    return Row(play, *arguments, **{"relays": 1, "timeout": 1, **settings})
+
+
 TABLE = {
     "fails": Row(
         partial(always, "fail", 2), "no such customer", {"exec": "3"},
@@ -289,6 +397,24 @@ TABLE = {
         signal_twice, "interrupted", dead_reason="max_deliveries", max_deliveries=1,
     ),
     "is_purged": Row(purge),
+    "succeeds_in_an_outage": in_outage(partial(end_in_outage, "succeed")),
+    "fails_in_an_outage": in_outage(
+        partial(end_in_outage, "fail"), "no such customer", {"exec": "3"},
+        dead_reason="max_deliveries", max_deliveries=1,
+    ),
+    "fails_permanently_in_an_outage": in_outage(
+        partial(end_in_outage, "give-up"), "no such customer", {"exec": "65"},
+        dead_reason="permanent_failure",
+    ),
+    "loses_the_answer_to_an_ack_and_take": in_outage(lose_combined_answer, max_deliveries=1),
+    "loses_the_answer_to_a_take": in_outage(
+        partial(send_to_idle_worker, Mode.MUTE), max_deliveries=1,
+    ),
+    "loses_its_delivery_before_the_answer": in_outage(lose_job_before_answer, ack_within=1),
+    "meets_an_unexpected_error": in_outage(partial(send_to_idle_worker, Mode.PAGE)),
+    "stops_in_an_outage": in_outage(stop_in_outage),
+    "stops_in_an_endless_outage": in_outage(stop_in_endless_outage, ack_within=2),
+    "meets_a_silent_member": in_outage(silence_member, relays=2, timeout=HOUR, ack_within=3),
 }
 
 

@@ -92,8 +92,6 @@ def test_a_worker_holds_no_more_jobs_than_it_has_slots(model, kind, can_combine)
     work(kind, model.endpoint, "jobs", handle, concurrency=4)
 
     assert len(held) == 60 and max(held) <= 4 and not model.running
-    if not can_combine:
-        assert sum("ack" in body for body in model.bodies("POST /take")) == 1
 
 
 @each_kind

@@ -12,7 +12,7 @@ from typing import Any, Dict
 
 from quorate import Delivery, DistDict, PermanentFailure, Queue, QuorateError, Send
 
-kind, topic, port, concurrency, ack_within, job_timeout = sys.argv[1:]
+kind, topic, port, concurrency, ack_within, job_timeout, timeout = sys.argv[1:]
 options: Dict[str, Any] = {
     "concurrency": int(concurrency),
     "ack_within": int(ack_within),
@@ -70,9 +70,9 @@ async def obey_in_task(job: Delivery[Any]) -> None:
 
 
 if kind == "threads":
-    Queue(topic).work(obey, **options)
+    Queue(topic, timeout=int(timeout)).work(obey, **options)
 else:
     # This import doubles the time of a start.
     from quorate import aio
 
-    asyncio.run(aio.Queue(topic).work(obey_in_task, **options))
+    asyncio.run(aio.Queue(topic, timeout=int(timeout)).work(obey_in_task, **options))

@@ -23,13 +23,19 @@ from .topic import MESSAGES_MAX
 type Jobs = list[Delivery[Any]]
 
 
+class Phase(enum.Enum):
+    """The stage of a worker's run."""
+
+    RUNNING = enum.auto()
+    DRAINING = enum.auto()
+    INTERRUPTED = enum.auto()
+
+
 class Takes(enum.Enum):
     """The takes that the worker may send at the moment."""
 
     #: The worker is stopping.
     NONE = enum.auto()
-    #: The cluster cannot acknowledge and take in one write.
-    SEPARATE = enum.auto()
     COMBINED = enum.auto()
 
 

@@ -298,7 +298,7 @@ class Topic[V]:
             )
 
         fix = SPLIT if len(messages) > 1 else "store the data elsewhere, and send its name"
-        return list(self._expect(answer, fix)["ids"])
+        return list(self.expect(answer, fix)["ids"])
 
     # Consumers.
 
@@ -333,14 +333,22 @@ class Topic[V]:
         call.is_waiting_take = wait > 0
         return call
 
+    def renew_take(self, call: Call, timeout: float) -> None:
+        """Gives a take more time to learn its outcome. It no longer waits for a message."""
+        # Without any wait, the member would not recognize the request as the same.
+        if call.is_waiting_take:
+            call.body["wait_ms"] = 1
+        call.waits = 0.0
+        call.deadline = Deadline(timeout)
+
     async def wait(self, seconds: float) -> bool:
         """Waits for a message without taking it. Returns ``False`` if the topic stays empty."""
         body = {"topic": self.name, "wait_ms": milliseconds("timeout", seconds)}
         answer = await self.client.call("POST", "/wait", body=body, waits=seconds)
-        return bool(self._expect(answer)["ready"])
+        return bool(self.expect(answer)["ready"])
 
     async def receive(self, call: Call) -> Received:
-        return list(self._expect(await self.client.execute(call))["messages"])
+        return list(self.expect(await self.client.execute(call))["messages"])
 
     def messages(self, received: Received) -> list[Message[V]]:
         load = self._format.load
@@ -434,16 +442,16 @@ class Topic[V]:
         answer = await self.client.call("POST", target, body=body, **options)
         if answer.status == 404:
             return taken
-        return list(self._expect(answer).get("unknown", []))
+        return list(self.expect(answer).get("unknown", []))
 
     async def _write(self, method: str, target: str, **options: Any) -> dict[str, Any]:
         return await self._request(method, target, changes=True, **options)
 
     async def _request(self, method: str, target: str, **options: Any) -> dict[str, Any]:
         await self.open()
-        return self._expect(await self.client.call(method, target, **options))
+        return self.expect(await self.client.call(method, target, **options))
 
-    def _expect(self, answer: Answer, fix: str = _SEVERAL_CALLS) -> dict[str, Any]:
+    def expect(self, answer: Answer, fix: str = _SEVERAL_CALLS) -> dict[str, Any]:
         if answer.status == 404:
             raise TopicNotFound(f"topic {self.name!r} does not exist; create a new Queue")
         if answer.status != 200:

@@ -28,9 +28,9 @@ from ..errors import JobTimeout
 from .failures import Failures
 from .handlers import Attempt, Runner
 from .messages import Delivery
-from .reports import OUTAGES, RELEASE, Reporter
+from .requests import Exchange, Requests, Taken
 from .signals import INTERRUPTION_SECONDS, Listener, listening, maybe_request_exit
-from .slots import Jobs, Slots, Takes
+from .slots import Jobs, Phase, Slots, Takes
 from .topic import LOG, Nack, Take, Topic
 
 #: The default time limit of a job.
@@ -44,8 +44,8 @@ _UNTIL_EMPTY_POLL_SECONDS = 0.05
 _SIGNAL_POLL_SECONDS = 0.05
 #: The time after which the log names a running job.
 _LONG_JOB_SECONDS = 60.0
-#: The pause after a failed take.
-_PAUSE_SECONDS = 0.5
+#: The report for a job that has not begun.
+RELEASE = Nack(is_unprocessed=True)
 #: The number of steps that form a time limit. A job that blocks the worker prolongs one step, so
 #: its neighbours lose only that one.
 _TIMEOUT_STEPS = 20
@@ -104,7 +104,7 @@ class Worker[V]:
         self._listener = Listener()
         self._slots = Slots(options.concurrency)
         self._failures = Failures(options.backoff)
-        self._reporter = Reporter(topic, options.ack_within, self._is_stopped)
+        self._reporter = Requests(topic, options.ack_within, self._phase)
 
         #: The jobs that have no result yet, by the numbers of their deliveries.
         self._running: dict[int, Attempt] = {}
@@ -173,9 +173,12 @@ class Worker[V]:
         return not self._process.is_current()
 
     def _takes(self) -> Takes:
-        if self._is_stopped():
-            return Takes.NONE
-        return Takes.COMBINED if self._reporter.can_combine() else Takes.SEPARATE
+        return Takes.NONE if self._is_stopped() else Takes.COMBINED
+
+    def _phase(self) -> Phase:
+        if self._is_cancelled or self._listener.interrupt_status is not None or self.is_inherited():
+            return Phase.INTERRUPTED
+        return Phase.DRAINING if self._is_stopped() else Phase.RUNNING
 
     def _on_slots_changed(self) -> None:
         takes = self._takes()
@@ -237,17 +240,29 @@ class Worker[V]:
         # A running job may still send a message, so the topic is not finally empty.
         is_last = self._options.until_empty and count == self.concurrency
         wait = _UNTIL_EMPTY_POLL_SECONDS if self._options.until_empty else _POLL_SECONDS
-        try:
-            await self._topic.open()
-            received = await self._topic.poll(self._take_of(count), 0.0 if is_last else wait)
-        except OUTAGES as error:
-            LOG.warning("cannot take a job from %r, and will retry: %s", self._topic.name, error)
-            await self._runtime.sleep(_PAUSE_SECONDS)
-            return []
+        exchange = Exchange(self._take_of(count), 0.0 if is_last else wait, [], time.monotonic())
+        taken = await self._exchange(lambda: self._reporter.take(exchange))
 
-        if is_last and not received:
+        if is_last and taken.is_answered and not taken.jobs:
             self._is_ending = True
-        return self._topic.deliveries(received)
+        return await self._without_lost(taken)
+
+    async def _exchange(self, work: Work[Taken]) -> Taken:
+        async def release() -> None:
+            await self._reporter.report((await work()).jobs, RELEASE)
+
+        try:
+            return await work()
+        except asyncio.CancelledError:
+            self._is_cancelled = True
+            self._runtime.clean_up(release)
+            raise
+
+    async def _without_lost(self, taken: Taken) -> Jobs:
+        if not taken.is_late or not taken.jobs or self._is_stopped():
+            return taken.jobs
+        lost = await self._reporter.confirm(taken.jobs, is_exclusive=False)
+        return [job for job in taken.jobs if job not in lost]
 
     def _take_of(self, count: int) -> Take:
         return Take(count, self._options.ack_within, is_shared=self.concurrency > 1)
@@ -255,7 +270,7 @@ class Worker[V]:
     async def _run_alone(self, job: Delivery[Any]) -> None:
         can_begin = False
         try:
-            can_begin = await self._reporter.declare_exclusive(job)
+            can_begin = not await self._reporter.confirm([job], is_exclusive=True)
         finally:
             if can_begin:
                 self._begin([job])
@@ -272,8 +287,12 @@ class Worker[V]:
         ack = slots.begin_ack(self._takes())
         taken: Jobs = []
         try:
-            take = self._take_of(ack.take_count) if ack.take_count else None
-            taken = await self._reporter.acknowledge(ack.jobs, take)
+            if ack.take_count:
+                exchange = Exchange(self._take_of(ack.take_count), 0.0, ack.jobs, time.monotonic())
+                answer = await self._exchange(lambda: self._reporter.acknowledge_and_take(exchange))
+                taken = await self._without_lost(answer)
+            else:
+                await self._runtime.clean_up(lambda: self._reporter.report(ack.jobs, None)).result()
         finally:
             self._begin(slots.on_acknowledged(ack, taken))
 
