@@ -8,7 +8,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::Poll;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use quorate_proto::v1::{AckAndTakeRequest, ExtendRequest, NackRequest, TakeRequest};
 use tokio::sync::watch;
 use tokio::task::coop::unconstrained;
@@ -19,7 +18,6 @@ use super::job::{Job, JobError, Outcome};
 use super::keeper::Keeper;
 use super::millis;
 use super::options::NackOptions;
-use super::slots::Takes;
 use super::worker::Worker;
 use crate::error::Error;
 use crate::message::Message;
@@ -28,10 +26,6 @@ use crate::retry::BACKOFF_MAX;
 /// The number of consecutive timers that measure a job's time. If another handler blocks the task,
 /// even beyond the limit, a job loses the time of only one timer.
 const TIMEOUT_STEPS: u32 = 20;
-
-/// The pause between two attempts to acknowledge and take in one write, while the cluster refuses
-/// that. It does so below the cluster version 0.5.
-const SEPARATE_PERIOD: Duration = Duration::from_mins(1);
 
 /// The time in which an interrupted worker reports its jobs, and ends. They are delayed for as
 /// long, so that the process can end any threads of theirs before another worker begins.
@@ -46,8 +40,6 @@ pub(super) struct Run<'a> {
     is_stopping: AtomicBool,
     is_interrupted: watch::Sender<bool>,
     keeper: Keeper,
-    /// The time from which a take may share the write of an acknowledgement.
-    combines_from: Mutex<Instant>,
 }
 
 /// A job whose handler has ended. Only a success still needs a request.
@@ -71,7 +63,6 @@ impl<'a> Run<'a> {
             is_stopping: AtomicBool::new(false),
             is_interrupted: watch::Sender::new(false),
             keeper: Keeper::spawn(worker),
-            combines_from: Mutex::new(Instant::now()),
         }
     }
 
@@ -81,17 +72,6 @@ impl<'a> Run<'a> {
 
     pub(super) fn stop(&self) {
         self.is_stopping.store(true, Ordering::Relaxed);
-    }
-
-    /// Returns the takes that the worker may send now.
-    pub(super) fn takes(&self) -> Takes {
-        if self.is_stopping() {
-            Takes::None
-        } else if Instant::now() < *self.combines_from.lock() {
-            Takes::Separate
-        } else {
-            Takes::Combined
-        }
     }
 
     /// Cancels the handlers. Returns once the time for the reports is over.
@@ -306,10 +286,6 @@ impl<'a> Run<'a> {
             Ok(response) => {
                 self.keeper.hold(&response.messages);
                 Some(response.messages)
-            }
-            Err(Error::Rejected { code, .. }) if code != Code::Unavailable => {
-                *self.combines_from.lock() = Instant::now() + SEPARATE_PERIOD;
-                None
             }
             Err(_) => None,
         }

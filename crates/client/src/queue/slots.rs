@@ -32,16 +32,6 @@ pub(super) struct Slots {
     has_backlog: bool,
 }
 
-/// The takes that the worker may send at the moment.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Takes {
-    /// The worker is stopping.
-    None,
-    /// The cluster cannot acknowledge and take in one write.
-    Separate,
-    Combined,
-}
-
 /// An action that the worker must begin.
 #[derive(Debug, PartialEq)]
 pub(super) enum Step {
@@ -72,10 +62,9 @@ impl Slots {
     }
 
     /// Returns the next action that is possible now, and records that it has begun.
-    pub(super) fn next_step(&mut self, takes: Takes) -> Option<Step> {
+    pub(super) fn next_step(&mut self, is_stopping: bool) -> Option<Step> {
         let has_suspect = self.is_running_alone || !self.suspects.is_empty();
-        let can_take = takes != Takes::None && self.taking.is_none() && !has_suspect;
-        let prefers_combined = takes == Takes::Combined && self.has_backlog;
+        let can_take = !is_stopping && self.taking.is_none() && !has_suspect;
         let free = self.concurrency.saturating_sub(self.occupied);
 
         if !self.succeeded.is_empty() && !self.is_acknowledging {
@@ -83,13 +72,13 @@ impl Slots {
             let count = self.succeeded.len().min(DELIVERIES_MAX);
             let deliveries = Vec::from_iter(self.succeeded.drain(..count));
 
-            let take_max = (can_take && prefers_combined).then_some(free + count);
+            let take_max = (can_take && self.has_backlog).then_some(free + count);
             self.taking = self.taking.or(take_max);
             return Some(Step::Ack { deliveries, take_max });
         }
 
         // If a separate take overlapped each acknowledgement, the two would never be combined.
-        let awaits_ack = prefers_combined && self.is_acknowledging;
+        let awaits_ack = self.has_backlog && self.is_acknowledging;
         if can_take && free > 0 && !awaits_ack {
             self.taking = Some(free);
             return Some(Step::Take { max: free });
@@ -149,13 +138,13 @@ mod tests {
     /// Returns four slots, whose first take has found these messages.
     fn after_take(messages: Vec<Message>) -> Slots {
         let mut slots = Slots::new(4);
-        assert_eq!(steps(&mut slots, Takes::Combined), [Step::Take { max: 4 }]);
+        assert_eq!(steps(&mut slots), [Step::Take { max: 4 }]);
         slots.on_taken(messages);
         slots
     }
 
-    fn steps(slots: &mut Slots, takes: Takes) -> Vec<Step> {
-        Vec::from_iter(std::iter::from_fn(|| slots.next_step(takes)))
+    fn steps(slots: &mut Slots) -> Vec<Step> {
+        Vec::from_iter(std::iter::from_fn(|| slots.next_step(false)))
     }
 
     #[test]
@@ -163,53 +152,42 @@ mod tests {
         let mut slots = after_take(Vec::from_iter((1..=4).map(job)));
         slots.on_ended(1, &Outcome::Succeeded);
         let expected = Step::Ack { deliveries: vec![1], take_max: Some(1) };
-        assert_eq!(steps(&mut slots, Takes::Combined), [expected]);
+        assert_eq!(steps(&mut slots), [expected]);
 
         slots.on_ended(2, &Outcome::Succeeded);
         slots.on_ended(3, &Outcome::Succeeded);
         slots.on_ended(4, &Outcome::Acknowledged);
-        assert_eq!(steps(&mut slots, Takes::Combined), []);
+        assert_eq!(steps(&mut slots), []);
 
         slots.on_acknowledged(1);
         slots.on_taken(vec![job(5)]);
         let expected = Step::Ack { deliveries: vec![2, 3], take_max: Some(3) };
-        assert_eq!(steps(&mut slots, Takes::Combined), [expected]);
+        assert_eq!(steps(&mut slots), [expected]);
     }
 
     #[test]
     fn a_waiting_take_delays_no_acknowledgement() {
         let mut slots = after_take(vec![job(1)]);
-        assert_eq!(steps(&mut slots, Takes::Combined), [Step::Take { max: 3 }]);
+        assert_eq!(steps(&mut slots), [Step::Take { max: 3 }]);
 
         slots.on_ended(1, &Outcome::Succeeded);
-        assert_eq!(steps(&mut slots, Takes::Combined), [ack(1)]);
-    }
-
-    #[test]
-    fn a_separate_take_waits_for_the_confirmation() {
-        let mut slots = after_take(Vec::from_iter((1..=4).map(job)));
-        slots.on_ended(1, &Outcome::Succeeded);
-        assert_eq!(steps(&mut slots, Takes::Separate), [ack(1)]);
-
-        slots.on_acknowledged(1);
-        assert_eq!(steps(&mut slots, Takes::None), []);
-        assert_eq!(steps(&mut slots, Takes::Separate), [Step::Take { max: 1 }]);
+        assert_eq!(steps(&mut slots), [ack(1)]);
     }
 
     #[test]
     fn each_suspect_runs_after_all_other_jobs_are_confirmed() {
         let mut slots = after_take(vec![suspect(1), job(2), suspect(3)]);
-        assert_eq!(steps(&mut slots, Takes::Combined), []);
+        assert_eq!(steps(&mut slots), []);
 
         for (ended, next) in [(2, 1), (1, 3)] {
             slots.on_ended(ended, &Outcome::Succeeded);
-            assert_eq!(steps(&mut slots, Takes::Combined), [ack(ended)]);
+            assert_eq!(steps(&mut slots), [ack(ended)]);
 
             slots.on_acknowledged(1);
-            assert_eq!(steps(&mut slots, Takes::Combined), [Step::RunAlone(suspect(next))]);
+            assert_eq!(steps(&mut slots), [Step::RunAlone(suspect(next))]);
         }
 
         slots.on_ended(3, &Outcome::Acknowledged);
-        assert_eq!(steps(&mut slots, Takes::Combined), [Step::Take { max: 4 }]);
+        assert_eq!(steps(&mut slots), [Step::Take { max: 4 }]);
     }
 }

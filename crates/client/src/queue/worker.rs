@@ -251,7 +251,7 @@ impl Worker {
                     slots.on_ended(delivery, &outcome);
                 }
                 () = ready(()), if has_changed => {
-                    while let Some(step) = slots.next_step(run.takes()) {
+                    while let Some(step) = slots.next_step(run.is_stopping()) {
                         match step {
                             Step::Take { max } => {
                                 // A running job may still append a message.
