@@ -19,9 +19,10 @@ from members import TIMEOUT, wait_for
 from model import Model
 
 from quorate import Delivery, DistDict, Queue, QuorateError, aio
-from quorate._queue.handlers import Attempt, Tasks
+from quorate._queue.handlers import Attempt
 from quorate._queue.signals import INTERRUPTION_SECONDS
 from quorate.aio._runtime import persist
+from quorate.aio._worker import Tasks
 
 
 @pytest.fixture
@@ -277,7 +278,7 @@ async def test_a_job_that_is_cancelled_before_its_first_step_is_unprocessed(
     def start(tasks: Tasks, attempts: List[Attempt]) -> None:
         real_start(tasks, attempts)
         lane = asyncio.current_task()
-        assert lane is not None and lane.cancel() and attempts[0].cancel()
+        assert lane is not None and lane.cancel() and tasks.running[attempts[0]].cancel()
 
     monkeypatch.setattr(Tasks, "start", start)
     model.add(b"1")

@@ -11,8 +11,9 @@ from ..codecs import Codec
 from . import removal
 from .handlers import Threads
 from .messages import Delivery, Message, Send, State, TopicSettings, TopicStats
+from .options import JOB_SECONDS, Options, Stop
 from .topic import Nack, Take, Topic, check_block, endpoints_and_topic
-from .worker import JOB_SECONDS, Options, Stop, Worker
+from .worker import Worker
 
 
 class Queue[V = Any]:

@@ -1,7 +1,6 @@
-"""The threads and tasks that run a worker's handler. No exception of a handler leaves them."""
+"""The threads that run a worker's handler. No exception of a handler leaves them."""
 
 import contextvars
-import functools
 import inspect
 import queue
 import threading
@@ -9,8 +8,6 @@ import time
 from collections import deque
 from collections.abc import Callable
 from typing import Any, Protocol
-
-lazy import asyncio
 
 from .messages import Delivery
 from .topic import LOG
@@ -28,21 +25,12 @@ class Attempt:
         self.created_at = time.monotonic()
         #: False until the handler is called. A task can be cancelled before that.
         self.has_begun = False
-        self.has_ended = False
-        #: True if the handler's task has received a cancellation before its end.
-        self.was_cancelled = False
         #: True once the log has named the job as a long one.
         self.is_logged = False
         #: The exception of the handler.
         self.error: BaseException | None = None
-        #: The task of the handler, unless that runs in a thread.
-        self.task: asyncio.Task[Any] | None = None
         self._seconds = 0.0
         self._advanced_at = self.created_at
-
-    def cancel(self) -> bool:
-        """Cancels the handler. Returns ``False`` if it has ended, or runs in a thread."""
-        return self.task is not None and self.task.cancel()
 
     def advance(self, step_seconds: float) -> float:
         """Returns the job's time so far. The time since the last call counts as one step at most."""
@@ -89,7 +77,7 @@ class Threads:
     _owner: Owner
 
     def __init__(self, handler: Handler) -> None:
-        _check_callable(handler)
+        check_callable(handler)
         if inspect.iscoroutinefunction(handler):
             raise TypeError(_IS_ASYNCHRONOUS)
 
@@ -172,7 +160,6 @@ class Threads:
     def _run(self, attempt: Attempt) -> None:
         attempt.has_begun = True
         attempt.error = self._call(attempt.delivery)
-        attempt.has_ended = True
         self._owner.on_ended(attempt)
 
     def _call(self, delivery: Delivery[Any]) -> BaseException | None:
@@ -182,52 +169,13 @@ class Threads:
             if inspect.iscoroutine(result):
                 result.close()
                 raise TypeError(_IS_ASYNCHRONOUS)
-            _reject_generator(result)
+            reject_generator(result)
         except BaseException as error:
             return error
         return None
 
 
-class Tasks:
-    """A new task for each job."""
-
-    _owner: Owner
-
-    def __init__(self, handler: Handler) -> None:
-        _check_callable(handler)
-        if _is_plain_function(handler):
-            raise TypeError("the handler is not asynchronous; use async def, or quorate.Queue")
-        self._handler = handler
-
-    def open(self, owner: Owner) -> None:
-        self._owner = owner
-
-    def start(self, attempts: list[Attempt]) -> None:
-        for attempt in attempts:
-            attempt.task = asyncio.create_task(self._call(attempt), name="quorate-job")
-            attempt.task.add_done_callback(functools.partial(self._end, attempt))
-
-    def _end(self, attempt: Attempt, task: asyncio.Task[BaseException | None]) -> None:
-        attempt.error = asyncio.CancelledError() if task.cancelled() else task.result()
-        attempt.was_cancelled = task.cancelling() > 0
-        attempt.has_ended = True
-        self._owner.on_ended(attempt)
-        self._owner.flush()
-
-    async def _call(self, attempt: Attempt) -> BaseException | None:
-        attempt.has_begun = True
-        try:
-            result = self._handler(attempt.delivery)
-            _reject_generator(result)
-            if inspect.isawaitable(result):
-                await result
-        except BaseException as error:
-            # If `SystemExit` left the task, it would end the event loop.
-            return error
-        return None
-
-
-def _check_callable(handler: object) -> None:
+def check_callable(handler: object) -> None:
     """Refuses a handler with which every job would fail."""
     if not callable(handler):
         raise TypeError(
@@ -236,19 +184,7 @@ def _check_callable(handler: object) -> None:
         )
 
 
-def _reject_generator(result: object) -> None:
+def reject_generator(result: object) -> None:
     """Fails a job whose handler has not run, because it contains ``yield``."""
     if inspect.isgenerator(result) or inspect.isasyncgen(result):
         raise TypeError("the handler is a generator, so it has not run; remove its yield")
-
-
-def _is_plain_function(handler: Handler) -> bool:
-    """Returns whether a plain ``def`` has defined it. A lambda may well return a coroutine."""
-    if isinstance(handler, functools.partial):
-        return _is_plain_function(handler.func)
-
-    is_function = inspect.isfunction(handler) or inspect.ismethod(handler)
-    # A decorator may return the coroutine of its function, or run that function in a thread.
-    if not is_function or hasattr(handler, "__wrapped__") or handler.__name__ == "<lambda>":
-        return False
-    return not inspect.iscoroutinefunction(handler)

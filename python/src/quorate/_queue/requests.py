@@ -13,14 +13,14 @@ import time
 from collections.abc import Callable
 from dataclasses import dataclass
 from itertools import batched
-from typing import Any, NamedTuple
+from typing import Any
 
 from .._client import Answer, Call
 from .._runtime import Work
-from .._session import OUTCOME
 from ..errors import AccessDenied, OutcomeUnknown, QuorateError, Refused, TopicNotFound
+from .options import Options
 from .signals import INTERRUPTION_SECONDS
-from .slots import Jobs, Phase
+from .slots import Jobs, Phase, Taken
 from .topic import LOG, MESSAGES_MAX, Nack, Take, Topic
 
 #: The interval between extensions, as a fraction of the time for the acknowledgement.
@@ -31,21 +31,12 @@ _ATTEMPT_SECONDS_MIN = 0.5
 _PAUSE_SECONDS = 0.4
 
 
-class Taken(NamedTuple):
-    """The result of a take."""
-
-    jobs: Jobs
-    #: False if the take has failed, which says nothing about the topic.
-    is_answered: bool = False
-    #: True if the deliveries may have expired since the cluster made them.
-    is_late: bool = False
-
-
 @dataclass(slots=True)
 class Exchange:
-    """One take, and the acknowledgement that shares its write."""
+    """A take, an acknowledgement, or both in one write."""
 
-    take: Take
+    #: The number of messages to take, which may be 0.
+    size: int
     #: The seconds for which the member may wait for a message.
     wait: float
     succeeded: Jobs
@@ -57,20 +48,26 @@ class Exchange:
 class Requests:
     """The requests of one run. ``phase`` returns the worker's present phase."""
 
-    def __init__(self, topic: Topic[Any], ack_within: float, phase: Callable[[], Phase]) -> None:
+    def __init__(self, topic: Topic[Any], options: Options, phase: Callable[[], Phase]) -> None:
         self._topic = topic
         self._client = topic.client
-        self._ack_within = ack_within
+        self._ack_within = options.ack_within
+        self._is_shared = options.concurrency > 1
         self._phase = phase
         #: True from the log's warning about a failed take until a take succeeds.
         self._is_take_failing = False
         #: The seconds between two calls of :meth:`extend`.
-        self.extension_interval = _INTERVAL * ack_within
+        self.extension_interval = _INTERVAL * options.ack_within
 
     # Takes.
 
     async def take(self, exchange: Exchange) -> Taken:
         """Takes jobs. Raises only an error that must end the worker."""
+        # A cancelled take that no member has received needs no further attempt.
+        if self._phase() is not Phase.RUNNING and not _is_sent(exchange):
+            _end(exchange)
+            return Taken([])
+
         try:
             answer = await self._exchange(exchange, lambda: self._phase() is Phase.RUNNING)
             body = self._topic.expect(answer)
@@ -78,21 +75,26 @@ class Requests:
             _end(exchange)
             if self._is_permanent(error):
                 raise
-            await self._on_failed_take(error)
+            if _is_sent(exchange) or self._phase() is Phase.RUNNING:
+                await self._on_failed_take(error)
             return Taken([])
 
         _end(exchange)
         return self._taken(exchange, body)
 
-    async def acknowledge_and_take(self, exchange: Exchange) -> Taken:
+    async def acknowledge(self, exchange: Exchange) -> Taken:
         """Acknowledges jobs, and tries to take the next ones in the same write."""
         jobs = exchange.succeeded
+        if exchange.size == 0:
+            await self.report(jobs, None)
+            return Taken([])
+
         try:
             answer = await self._exchange(exchange, lambda: self._can_report(exchange.began_at))
             body = self._topic.expect(answer)
         except QuorateError as error:
             # The next take reports any error of its own, which must not stop the acknowledgement.
-            if self._is_settled(error):
+            if self._is_verdict(error):
                 await self.report(jobs, None)
             else:
                 _log_unreported(jobs, error)
@@ -119,20 +121,15 @@ class Requests:
         call = exchange.call
         if call is None:
             await self._topic.open()
+            take = Take(exchange.size, self._ack_within, self._is_shared)
             numbers = [job.number for job in exchange.succeeded]
-            call = exchange.call = self._topic.take_call(exchange.take, exchange.wait, numbers)
+            call = exchange.call = self._topic.take_call(take, exchange.wait, numbers)
         elif self._phase() is Phase.INTERRUPTED and not exchange.succeeded:
             # The take probably has no job, so it must not keep a cancelled worker for long.
             self._topic.renew_take(call, min(INTERRUPTION_SECONDS, self._client.timeout))
         else:
             self._topic.renew_take(call, self._client.timeout)
-
-        answer = await self._client.execute(call)
-
-        # Only a reply from the log shows what has become of an earlier attempt.
-        if answer.status != 200 and call.sent > 1 and OUTCOME not in answer.headers:
-            self._topic.expect(answer)
-        return answer
+        return await self._client.execute(call)
 
     def _taken(self, exchange: Exchange, body: dict[str, Any]) -> Taken:
         self._is_take_failing = False
@@ -141,7 +138,8 @@ class Requests:
 
     async def _on_failed_take(self, error: QuorateError) -> None:
         if self._phase() is not Phase.RUNNING:
-            LOG.warning("the worker gives up its take from %r: %s", self._topic.name, error)
+            line = "the worker gives up a take from %r, whose jobs return when they expire: %s"
+            LOG.warning(line, self._topic.name, error)
             return
 
         if not self._is_take_failing:
@@ -247,9 +245,13 @@ class Requests:
         # A response that is not quorate's comes from a wrong address, or from a passing proxy.
         return type(error) is QuorateError and not self._client.was_answered()
 
-    def _is_settled(self, error: QuorateError) -> bool:
+    def _is_verdict(self, error: QuorateError) -> bool:
         """Returns whether the cluster has refused or forgotten a request, and so is reachable."""
         return isinstance(error, (Refused, OutcomeUnknown)) or self._is_permanent(error)
+
+
+def _is_sent(exchange: Exchange) -> bool:
+    return exchange.call is not None and exchange.call.sent > 0
 
 
 def _end(exchange: Exchange) -> None:

@@ -1,20 +1,20 @@
-"""The decisions of a worker: which request to send next, and when a job may run alone.
+"""The decisions of a worker, as one value that has no lock, no clock and no connection.
 
 A job occupies a *slot* from its take until the cluster has confirmed its result.
 
 Invariants:
 
 - A take asks only for slots that are free, or that the same write frees.
-- At most one take and one acknowledgement are pending. The next acknowledgement has all jobs that
-  have succeeded meanwhile.
+- At most one acknowledgement is pending, beside at most one take or confirmation. The next
+  acknowledgement has all jobs that have succeeded meanwhile.
 - While a job waits to run alone, no take begins. While it runs, the worker has no other job that
   has begun and is unconfirmed.
+- Only a running worker takes or begins a job, and a phase never goes back.
 """
 
 import enum
-import threading
 from collections import deque
-from collections.abc import Iterable
+from collections.abc import Callable
 from typing import Any, NamedTuple
 
 from .messages import Delivery
@@ -27,162 +27,209 @@ class Phase(enum.Enum):
     """The stage of a worker's run."""
 
     RUNNING = enum.auto()
+    #: The worker finishes the jobs that have begun, and releases the others.
     DRAINING = enum.auto()
+    #: The worker must end at once, so it gives up each request that fails.
     INTERRUPTED = enum.auto()
 
 
-class Takes(enum.Enum):
-    """The takes that the worker may send at the moment."""
+class Take(NamedTuple):
+    """A take of up to ``size`` messages."""
 
-    #: The worker is stopping.
-    NONE = enum.auto()
-    COMBINED = enum.auto()
+    size: int
+    #: True if the worker stops unless this take finds a message.
+    is_last: bool
 
 
 class Ack(NamedTuple):
     """An acknowledgement, and the number of messages to take in the same write, which may be 0."""
 
     jobs: Jobs
-    take_count: int
+    take_size: int
+
+
+class Confirm(NamedTuple):
+    """An extension, which shows whether the worker still has jobs that it is about to begin."""
+
+    jobs: Jobs
+    is_exclusive: bool
+
+
+class Release(NamedTuple):
+    """The return of jobs that have not begun."""
+
+    jobs: Jobs
+
+
+type Step = Take | Ack | Confirm | Release
+
+
+class Taken(NamedTuple):
+    """The result of a take."""
+
+    jobs: Jobs
+    #: False if the take has failed, which says nothing about the topic.
+    is_answered: bool = False
+    #: True if the deliveries may have expired since the cluster made them.
+    is_late: bool = False
 
 
 class Slots:
-    """The slots of one run. This class is thread-safe."""
+    """The slots and the phase of one run."""
 
-    def __init__(self, concurrency: int) -> None:
+    def __init__(self, concurrency: int, until_empty: bool) -> None:
+        self.phase = Phase.RUNNING
         self._concurrency = concurrency
-        self._lock = threading.Lock()
+        self._until_empty = until_empty
         #: The jobs in the slots, by the numbers of their deliveries.
         self._held: dict[int, Delivery[Any]] = {}
+        #: The jobs that cannot begin yet, because their take was late or the worker has stopped.
+        self._unstarted: Jobs = []
         #: The jobs that wait to run alone.
         self._suspects: deque[Delivery[Any]] = deque()
-        #: The job that runs alone, until it has succeeded or has left its slot.
+        #: The job that runs alone, until it has left its slot.
         self._alone: Delivery[Any] | None = None
         #: The jobs that wait for the next acknowledgement.
         self._succeeded: Jobs = []
-        #: The number of messages for which the pending take has asked, or 0.
-        self._taking = 0
+        #: The pending take or confirmation.
+        self._intake: Take | Confirm | None = None
         self._is_acknowledging = False
         #: True if the last take has filled all its slots, so that more messages probably wait.
         self._has_backlog = False
-        self._is_closed = False
 
     def held(self) -> Jobs:
         """Returns the jobs in all slots."""
-        with self._lock:
-            return list(self._held.values())
+        return list(self._held.values())
 
-    def free(self, jobs: Iterable[Delivery[Any]]) -> None:
-        """Frees the slots of jobs whose results need no further request."""
-        with self._lock:
-            self._free(jobs)
+    def has_ended(self) -> bool:
+        """Returns whether the worker has stopped, and has neither a job nor a pending take."""
+        return self.phase is not Phase.RUNNING and not self._held and self._intake is None
 
-    def close_if_idle(self) -> bool:
-        """Prevents all further takes, unless there is a job or a take. Returns whether it has."""
-        with self._lock:
-            self._is_closed = not self._held and not self._taking
-            return self._is_closed
+    def has_step(self) -> bool:
+        """Returns whether :meth:`next_step` would return a step."""
+        return self._choose() is not None
 
-    # Takes.
+    def next_step(self) -> Step | None:
+        """Returns the next request that is possible now, and records that it has begun."""
+        begin = self._choose()
+        return None if begin is None else begin()
 
-    def has_work_for_taker(self, takes: Takes) -> bool:
-        """Returns whether :meth:`begin_take` or :meth:`begin_alone` would succeed."""
-        with self._lock:
-            return self._separate_take_count(takes) > 0 or self._can_run_alone()
+    # Events. Those with a result return the jobs that must begin now.
 
-    def begin_take(self, takes: Takes) -> int:
-        """Returns the number of messages for which a separate take must ask now, or 0."""
-        with self._lock:
-            count = self._separate_take_count(takes)
-            self._taking = self._taking or count
-            return count
+    def drain(self) -> None:
+        """Records a request to stop."""
+        if self.phase is Phase.RUNNING:
+            self.phase = Phase.DRAINING
 
-    def on_taken(self, jobs: Jobs) -> Jobs:
-        """Records the result of a separate take. Returns the jobs that may begin at once."""
-        with self._lock:
-            return self._add(jobs)
+    def interrupt(self) -> None:
+        """Records that the worker must end at once."""
+        self.phase = Phase.INTERRUPTED
 
-    def begin_alone(self) -> Delivery[Any] | None:
-        """Returns a job that must run alone, if it can do so now."""
-        with self._lock:
-            if not self._can_run_alone():
-                return None
-            self._alone = self._suspects.popleft()
-            return self._alone
-
-    def withdraw_suspects(self) -> Jobs:
-        """Returns the jobs that wait to run alone. The caller must give them back."""
-        with self._lock:
-            suspects = list(self._suspects)
-            self._suspects.clear()
-            return suspects
-
-    # Acknowledgements.
-
-    def on_succeeded(self, job: Delivery[Any]) -> None:
-        """Records that a job has succeeded. It keeps its slot until it is acknowledged."""
-        with self._lock:
-            self._alone = None
-            self._succeeded.append(job)
-
-    def has_succeeded(self) -> bool:
-        """Returns whether any job waits for the next acknowledgement."""
-        return bool(self._succeeded)
-
-    def begin_ack(self, takes: Takes) -> Ack:
-        """Returns the next acknowledgement. The previous one must have ended."""
-        with self._lock:
-            jobs = self._succeeded[:MESSAGES_MAX]
-            del self._succeeded[:MESSAGES_MAX]
-            self._is_acknowledging = True
-
-            if not (self._can_take(takes) and self._prefers_combined(takes)):
-                return Ack(jobs, 0)
-            self._taking = self._concurrency - len(self._held) + len(jobs)
-            return Ack(jobs, self._taking)
-
-    def on_acknowledged(self, ack: Ack, taken: Jobs) -> Jobs:
-        """Records the end of an acknowledgement. Returns the new jobs that may begin at once."""
-        with self._lock:
-            self._is_acknowledging = False
-            self._free(ack.jobs)
-            return self._add(taken) if ack.take_count else []
-
-    # The caller of each method below holds the lock.
-
-    def _can_take(self, takes: Takes) -> bool:
-        has_suspect = self._alone is not None or bool(self._suspects)
-        return not (takes is Takes.NONE or self._is_closed or self._taking or has_suspect)
-
-    def _prefers_combined(self, takes: Takes) -> bool:
-        return takes is Takes.COMBINED and self._has_backlog
-
-    def _separate_take_count(self, takes: Takes) -> int:
-        # If a separate take overlapped each acknowledgement, the two would never be combined.
-        has_ack = self._is_acknowledging or bool(self._succeeded)
-        if not self._can_take(takes) or (has_ack and self._prefers_combined(takes)):
-            return 0
-        return self._concurrency - len(self._held)
-
-    def _can_run_alone(self) -> bool:
-        return 0 < len(self._suspects) == len(self._held)
-
-    def _add(self, jobs: Jobs) -> Jobs:
-        self._has_backlog = len(jobs) == self._taking
-        self._taking = 0
+    def on_taken(self, taken: Taken) -> Jobs:
+        """Records the result of the pending take."""
+        take = self._intake
+        assert isinstance(take, Take), "a take is pending"
+        self._intake = None
+        self._has_backlog = len(taken.jobs) == take.size
+        if take.is_last and taken.is_answered and not taken.jobs:
+            self.drain()
 
         # The harmless jobs finish before one that may kill the process begins.
         harmless = []
-        for job in jobs:
+        for job in taken.jobs:
             self._held[job.number] = job
             if job._must_run_exclusively:
                 self._suspects.append(job)
             else:
                 harmless.append(job)
-        return harmless
+        return self._admit(harmless, taken.is_late)
 
-    def _free(self, jobs: Iterable[Delivery[Any]]) -> None:
+    def on_confirmed(self, confirm: Confirm, lost: Jobs) -> Jobs:
+        """Records the result of the pending confirmation."""
+        self._intake = None
+        self.free(lost)
+        kept = [job for job in confirm.jobs if job.number in self._held]
+        return self._admit(kept, is_late=False)
+
+    def on_succeeded(self, job: Delivery[Any]) -> None:
+        """Records that a job has succeeded. It keeps its slot until it is acknowledged."""
+        self._alone = None
+        self._succeeded.append(job)
+
+    def on_acknowledged(self, ack: Ack, taken: Taken) -> Jobs:
+        """Records the end of the pending acknowledgement, and of its take if it had one."""
+        self._is_acknowledging = False
+        self.free(ack.jobs)
+        return self.on_taken(taken) if ack.take_size else []
+
+    def free(self, jobs: Jobs) -> None:
+        """Frees the slots of jobs whose results need no further request."""
         for job in jobs:
             self._held.pop(job.number, None)
             if job is self._alone:
                 self._alone = None
+
+    def _admit(self, jobs: Jobs, is_late: bool) -> Jobs:
+        if self.phase is Phase.RUNNING and not is_late:
+            return jobs
+        self._unstarted += jobs
+        return []
+
+    # Steps.
+
+    def _choose(self) -> Callable[[], Step] | None:
+        """Returns the method that begins the next step."""
+        if self._succeeded and not self._is_acknowledging:
+            return self._begin_ack
+        if self.phase is not Phase.RUNNING:
+            return self._begin_release if self._unstarted or self._suspects else None
+        if self._intake is not None:
+            return None
+
+        if self._unstarted:
+            return self._begin_confirmation
+        if 0 < len(self._suspects) == len(self._held):
+            return self._begin_alone
+
+        # If a separate take overlapped each acknowledgement, the two would never be combined.
+        awaits_ack = self._is_acknowledging and self._has_backlog
+        if self._can_take() and len(self._held) < self._concurrency and not awaits_ack:
+            return self._begin_take
+        return None
+
+    def _can_take(self) -> bool:
+        has_waiting_job = bool(self._unstarted or self._suspects) or self._alone is not None
+        return self.phase is Phase.RUNNING and self._intake is None and not has_waiting_job
+
+    def _begin_take(self) -> Take:
+        # A running job may still send a message, so the topic is not finally empty.
+        is_last = self._until_empty and not self._held
+        self._intake = Take(self._concurrency - len(self._held), is_last)
+        return self._intake
+
+    def _begin_ack(self) -> Ack:
+        jobs = self._succeeded[:MESSAGES_MAX]
+        del self._succeeded[:MESSAGES_MAX]
+        self._is_acknowledging = True
+        if not (self._has_backlog and self._can_take()):
+            return Ack(jobs, 0)
+
+        size = self._concurrency - len(self._held) + len(jobs)
+        self._intake = Take(size, is_last=False)
+        return Ack(jobs, size)
+
+    def _begin_confirmation(self) -> Confirm:
+        self._intake = Confirm(self._unstarted, is_exclusive=False)
+        self._unstarted = []
+        return self._intake
+
+    def _begin_alone(self) -> Confirm:
+        self._alone = self._suspects.popleft()
+        self._intake = Confirm([self._alone], is_exclusive=True)
+        return self._intake
+
+    def _begin_release(self) -> Release:
+        jobs = [*self._unstarted, *self._suspects]
+        self._unstarted = []
+        self._suspects.clear()
+        return Release(jobs)

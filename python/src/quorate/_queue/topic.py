@@ -90,8 +90,6 @@ class Topic[V]:
     def __init__(self, client: Client, name: str, codec: str | Codec[Any]) -> None:
         self.client = client
         self.name = check_key(_arguments.text("topic", name))
-        #: The function that runs one take. For asyncio, it must survive a cancellation.
-        self.poll: Callable[[Take, float], Awaitable[Received]] = self._poll
         self._format: Format[V] = Format(codec)
         #: The client's generation in which the topic was opened.
         self._opened_in: int | None = None
@@ -316,6 +314,11 @@ class Topic[V]:
             if deadline.left() <= 0:
                 raise queue.Empty
 
+    async def poll(self, take: Take, wait: float) -> Received:
+        """Takes messages, and waits up to ``wait`` seconds for them."""
+        with self.take_call(take, wait) as call:
+            return await self.receive(call)
+
     def take_call(self, take: Take, wait: float, ack: list[int] | None = None) -> Call:
         """Returns a take. With ``ack``, it first acknowledges those deliveries."""
         body: dict[str, Any] = {"topic": self.name, "max": min(take.count, MESSAGES_MAX)}
@@ -426,10 +429,6 @@ class Topic[V]:
         may_be_present = answer.status == 507 and not is_missing
         if not (answer.status == 200 or is_present or may_be_present):
             raise answer.refusal()
-
-    async def _poll(self, take: Take, wait: float) -> Received:
-        with self.take_call(take, wait) as call:
-            return await self.receive(call)
 
     async def _change(
         self, target: str, taken: list[int], fields: Mapping[str, Any], **options: Any

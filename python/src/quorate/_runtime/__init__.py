@@ -122,6 +122,9 @@ class Signal(Protocol):
     def notify(self) -> None:
         """Makes all waiters check their conditions."""
 
+    def notify_one(self) -> None:
+        """Makes one waiter check its condition. All waiters must have the same one."""
+
 
 class Job[T](Protocol):
     """Work that runs beside its caller."""

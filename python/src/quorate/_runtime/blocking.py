@@ -76,6 +76,11 @@ class _Signal:
             with self._lock:
                 self._condition.notify_all()
 
+    def notify_one(self) -> None:
+        if self._waiters:
+            with self._lock:
+                self._condition.notify()
+
 
 class _Job[T]:
     def __init__(self) -> None:

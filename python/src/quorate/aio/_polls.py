@@ -13,9 +13,10 @@ Invariants:
 import asyncio
 from typing import Any
 
-from .._client import Call
+from .._client import Call, Client
 from .._queue.topic import LOG, Nack, Received, Take, Topic
 from .._runtime import Deadline
+from ..codecs import Codec
 from ..errors import QuorateError
 from ._runtime import AsyncRuntime, Job, persist
 
@@ -23,18 +24,20 @@ from ._runtime import AsyncRuntime, Job, persist
 _SHORTEST_WAIT_SECONDS = 0.001
 
 
-class Polls:
-    """The takes of one queue object."""
+class AsyncTopic[V](Topic[V]):
+    """The topic of one queue object."""
 
-    def __init__(self, runtime: AsyncRuntime, topic: Topic[Any]) -> None:
+    def __init__(
+        self, client: Client, runtime: AsyncRuntime, name: str, codec: str | Codec[Any]
+    ) -> None:
+        super().__init__(client, name, codec)
         self._runtime = runtime
-        self._topic = topic
         #: True if the topic was empty at the last request. The next call then begins by waiting.
         self._is_idle = False
         #: The tasks that release messages, or may have to.
         self._releases: set[asyncio.Task[Any]] = set()
 
-    async def take(self, take: Take, wait: float) -> Received:
+    async def poll(self, take: Take, wait: float) -> Received:
         """Takes messages, and waits up to ``wait`` seconds for them."""
         deadline = Deadline(wait)
         must_wait = self._is_idle and wait > 0
@@ -43,7 +46,7 @@ class Polls:
             # A release may refill the topic, so a wait must not report an empty one before it.
             if self._releases:
                 await asyncio.wait(self._releases)
-            if must_wait and not await self._topic.wait(max(deadline.left(), 0.0)):
+            if must_wait and not await self.wait(max(deadline.left(), 0.0)):
                 return []
 
             received = await self._take_now(take)
@@ -53,7 +56,7 @@ class Polls:
             must_wait = True
 
     async def _take_now(self, take: Take) -> Received:
-        call = self._topic.take_call(take, _SHORTEST_WAIT_SECONDS)
+        call = self.take_call(take, _SHORTEST_WAIT_SECONDS)
         job = Job(lambda: self._receive(call), "quorate-take")
         job.task.add_done_callback(lambda _: call.end())
 
@@ -70,13 +73,13 @@ class Polls:
 
     async def _receive(self, call: Call) -> Received:
         try:
-            return await self._topic.receive(call)
+            return await self.receive(call)
         except asyncio.CancelledError:
             if call.sent == 0:
                 return []
 
         # The end of `asyncio.run` has cancelled the request. Only a retry reveals what it took.
-        return await persist(lambda: self._topic.receive(call))
+        return await persist(lambda: self.receive(call))
 
     async def _release(self, take: asyncio.Task[Received]) -> None:
         await asyncio.wait([take])
@@ -87,6 +90,6 @@ class Polls:
 
         numbers = [fields["delivery"] for fields in take.result()]
         try:
-            await self._topic.nack(numbers, Nack(is_unprocessed=True))
+            await self.nack(numbers, Nack(is_unprocessed=True))
         except QuorateError as error:
             LOG.warning("the message of a cancelled call returns only when it expires: %s", error)

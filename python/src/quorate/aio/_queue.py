@@ -8,14 +8,14 @@ from typing import Any, Literal, overload
 from .._batches import Source
 from .._handles import restore, state_of
 from .._queue import removal
-from .._queue.handlers import Tasks
 from .._queue.messages import Delivery, Message, Send, State, TopicSettings, TopicStats
-from .._queue.topic import Nack, Take, Topic, check_block, endpoints_and_topic
-from .._queue.worker import JOB_SECONDS, Options, Stop, Worker
+from .._queue.options import JOB_SECONDS, Options, Stop
+from .._queue.topic import Nack, Take, check_block, endpoints_and_topic
 from ..codecs import Codec
 from ..errors import QuorateError
 from ._base import WORKER, ClusterUser, Endpoints
-from ._polls import Polls
+from ._polls import AsyncTopic
+from ._worker import TaskWorker
 
 
 class Queue[V = Any](ClusterUser):
@@ -64,8 +64,7 @@ class Queue[V = Any](ClusterUser):
         self._attach(*state["_topic"])
 
     def _attach(self, topic: str, codec: str | Codec[V]) -> None:
-        self._topic: Topic[V] = Topic(self._client, topic, codec)
-        self._topic.poll = Polls(self._runtime, self._topic).take
+        self._topic: AsyncTopic[V] = AsyncTopic(self._client, self._runtime, topic, codec)
 
     @property
     def topic(self) -> str:
@@ -196,7 +195,7 @@ class Queue[V = Any](ClusterUser):
         timeout's exception inside ``asyncio.run``, whose end would wait for the hung thread.
         """
         options = Options(ack_within, concurrency, backoff, job_timeout, stop, until_empty)
-        worker = Worker(self._topic, Tasks(handler), options)
+        worker = TaskWorker(self._topic, handler, options)
 
         outer = WORKER.get()
         WORKER.set(asyncio.current_task())

@@ -136,6 +136,10 @@ class _Signal:
         while self._waiters:
             _wake(self._waiters.pop())
 
+    def notify_one(self) -> None:
+        if self._waiters:
+            _wake(self._waiters.pop())
+
 
 def _wake(waiter: asyncio.Future[None]) -> None:
     # Its timer, a notification or a cancellation may have been first.
