@@ -1,7 +1,7 @@
 """The package's classes for asyncio.
 
-Each method shares its logic with the method of the same name in :mod:`quorate`, which documents
-it. Codecs, results and exceptions are shared. An object belongs to one event loop at a time.
+Each method shares its logic with the method of the same name in :mod:`quorate`, which has the
+details. Codecs, results and exceptions are shared. An object belongs to one event loop at a time.
 
 Tasks renew the leases and extend the jobs, so both expire while the event loop is blocked. Each
 running call and each held lock uses a connection. Close each lease, watch, mirror, registration,

@@ -129,9 +129,11 @@ class Cluster(Closable):
         self._open(*settings)
 
     async def leader(self) -> str | None:
+        """Returns the configured endpoint that reports being the leader, or ``None``."""
         return await self._client.leader()
 
     async def topics(self) -> list[TopicStats]:
+        """Returns the topics that the user may read, in creation order."""
         return await list_topics(self._client)
 
     def _owns(self, activity: Activity) -> bool:

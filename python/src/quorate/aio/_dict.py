@@ -3,7 +3,7 @@
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Any, Literal, Never, cast, overload
 
-from .._dict.store import NO_PAIRS, Entry, Span, Store, Transaction, Ttl, fence_of, ttl_of
+from .._dict.store import NO_PAIRS, RAISE, Entry, Span, Store, Transaction, Ttl, fence_of, ttl_of
 from .._queue.transactions import marks_jobs
 from ..codecs import Codec, named
 from ._base import ClusterUser, Endpoints
@@ -66,9 +66,14 @@ class DistDict[V = Any](ClusterUser):
         self._store = Store(self._client, *state["_store"])
 
     async def leader(self) -> str | None:
+        """Returns the address of the current leader, or ``None``."""
         return await self._cluster.leader()
 
     def fenced(self, lock: Lock | Election) -> DistDict[V]:
+        """Returns a view whose writes succeed only during the current acquisition of ``lock``.
+
+        :meth:`quorate.DistDict.fenced` has the details.
+        """
         view: DistDict[Any] = DistDict(self._cluster)
         view._store = self._store.fenced(fence_of(lock))
         return view
@@ -78,12 +83,21 @@ class DistDict[V = Any](ClusterUser):
     @overload
     async def get[T](self, key: str, default: V | T, *, revision: int | None = ...) -> V | T: ...
     async def get(self, key: str, default: Any = None, *, revision: int | None = None) -> Any:
+        """Returns the value of a key, now or at ``revision``, or ``default``."""
         return await self._store.get(key, default, revision)
 
     async def get_many(self, keys: Iterable[str]) -> dict[str, V]:
+        """Returns the values of any number of keys at a single revision, in the given order.
+
+        :meth:`quorate.DistDict.get_many` has the details.
+        """
         return await self._store.get_many(keys)
 
     async def entry(self, key: str, *, revision: int | None = None) -> Entry[V] | None:
+        """Returns the value and revision of a key, or ``None`` if it is missing.
+
+        :meth:`quorate.DistDict.entry` has the details.
+        """
         return await self._store.entry(key, revision)
 
     async def contains(self, key: str) -> bool:
@@ -91,9 +105,17 @@ class DistDict[V = Any](ClusterUser):
         return await self._store.contains(key)
 
     async def set(self, key: str, value: V, *, ttl: _Ttl = None, keep_ttl: bool = False) -> None:
+        """Sets a key, which expires after ``ttl`` seconds or together with a :class:`Lease`.
+
+        :meth:`quorate.DistDict.set` has the details.
+        """
         await self._store.set(key, value, _ttl(ttl), keep_ttl)
 
     async def increment(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
+        """Atomically adds ``by`` to a key whose value is a decimal integer, and returns the sum.
+
+        :meth:`quorate.DistDict.increment` has the details.
+        """
         return await self._store.increment(key, by, _ttl(ttl))
 
     async def delete(self, key: str) -> None:
@@ -101,27 +123,36 @@ class DistDict[V = Any](ClusterUser):
         await self._store.delete(key)
 
     async def ttl(self, key: str) -> int | None:
+        """Returns the whole seconds until a key expires, or ``None`` if the key is permanent."""
         return await self._store.ttl(key)
 
     async def setdefault(self, key: str, default: V | None = None, *, ttl: _Ttl = None) -> V:
+        """Atomically sets a key if it is missing. Returns the resulting value."""
         return await self._store.setdefault(key, cast(V, default), _ttl(ttl))
 
     async def compare_and_set(
         self, key: str, value: V, revision: int | None, *, ttl: _Ttl = None, keep_ttl: bool = False
     ) -> int | None:
+        """Sets a key if its :attr:`Entry.revision` equals ``revision``.
+
+        :meth:`quorate.DistDict.compare_and_set` has the details.
+        """
         return await self._store.compare_and_set(key, value, revision, _ttl(ttl), keep_ttl)
 
     @overload
-    async def pop(self, key: str, /) -> V: ...
+    async def pop(self, key: str) -> V: ...
     @overload
-    async def pop[T](self, key: str, default: V | T, /) -> V | T: ...
-    async def pop(self, key: str, /, *default: Any) -> Any:
-        return await self._store.pop(key, *default)
+    async def pop[T](self, key: str, default: V | T) -> V | T: ...
+    async def pop(self, key: str, default: Any = RAISE) -> Any:
+        """Atomically removes a key and returns its value. After a CodecError, the key stays."""
+        return await self._store.pop(key, default)
 
     async def popitem(self) -> tuple[str, V]:
+        """Removes and returns the first pair. No other client receives the same pair."""
         return await self._store.popitem()
 
     async def count(self, prefix: str = "") -> int:
+        """Returns the number of keys with ``prefix``."""
         return await self._store.count(prefix)
 
     def __aiter__(self) -> AsyncIterator[str]:
@@ -130,6 +161,10 @@ class DistDict[V = Any](ClusterUser):
     async def keys(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = None
     ) -> AsyncIterator[str]:
+        """Yields the keys with ``prefix`` in order, at a single revision.
+
+        It begins after the key ``after``, which need not exist, and yields at most ``limit`` keys.
+        """
         span = Span.checked(prefix, after, limit)
         listing = self._store.listing(span.prefix, span.after, limit=span.limit, values=False)
         while listing.has_more:
@@ -139,6 +174,7 @@ class DistDict[V = Any](ClusterUser):
     async def items(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = None
     ) -> AsyncIterator[tuple[str, V]]:
+        """Yields the pairs whose keys :meth:`keys` selects."""
         span = Span.checked(prefix, after, limit)
         listing = self._store.listing(span.prefix, span.after, limit=span.limit)
         while listing.has_more:
@@ -148,14 +184,20 @@ class DistDict[V = Any](ClusterUser):
     def values(
         self, prefix: str = "", *, after: str | None = None, limit: int | None = None
     ) -> AsyncIterator[V]:
+        """Yields the values whose keys :meth:`keys` selects."""
         return (value async for _, value in self.items(prefix, after=after, limit=limit))
 
     async def copy(self) -> dict[str, V]:
+        """Returns all pairs as a ``dict``, at a single revision."""
         return (await self.snapshot())[0]
 
     async def snapshot(
         self, prefix: str = "", *, revision: int | None = None
     ) -> tuple[dict[str, V], int]:
+        """Returns a consistent copy as a ``dict``, now or at ``revision``, and its revision.
+
+        :meth:`quorate.DistDict.snapshot` has the details.
+        """
         return await self._store.snapshot(prefix, revision)
 
     @overload
@@ -179,10 +221,18 @@ class DistDict[V = Any](ClusterUser):
         ttl: _Ttl = None,
         keep_ttl: bool = False,
     ) -> int | None:
+        """Atomically changes keys, acknowledges jobs and sends messages, if all conditions hold.
+
+        :meth:`quorate.DistDict.transact` has the details.
+        """
         txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl), keep_ttl)
         return await self._store.transact(txn)
 
     async def clear(self, *, prefix: str | None = None) -> None:
+        """Atomically removes all keys of this dictionary, or those with ``prefix``.
+
+        :meth:`quorate.DistDict.clear` has the details.
+        """
         await self._store.clear(prefix)
 
     def watch(self, prefix: str = "", *, since: int | None = None) -> Watch[V]:

@@ -17,19 +17,27 @@ class Lease(Local, Opened[LeaseCore]):
 
     @property
     def id(self) -> str:
+        """The hexadecimal id."""
         return self._core.id
 
     @property
     def ttl(self) -> int:
+        """The granted time to live, which may be longer than requested."""
         return self._core.ttl
 
     def is_alive(self) -> bool:
+        """Returns whether the lease is still valid by the local clock."""
         return self._core.is_alive()
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Waits until the lease is lost or revoked. Returns ``False`` after ``timeout`` seconds."""
         return await self._wait(self._core.wait_lost(timeout))
 
     async def revoke(self) -> bool:
+        """Ends the lease and deletes its keys. Returns ``False`` if it had already ended.
+
+        :meth:`quorate.Lease.revoke` has the details.
+        """
         return await self._runtime.clean_up(self._core.revoke).result()
 
     async def _end(self) -> None:
@@ -50,9 +58,11 @@ class _Contender(Local, ClusterUser):
 
     @property
     def token(self) -> int:
+        """The fencing token of the current acquisition."""
         return self._core.token
 
     async def wait_lost(self, timeout: float | None = None) -> bool:
+        """Waits until this object is no holder. Returns ``False`` after ``timeout`` seconds."""
         return await self._wait(self._core.wait_lost(timeout))
 
     async def _end(self) -> None:
@@ -88,16 +98,26 @@ class Lock(_Contender):
                 await self._runtime.close()
 
     async def acquire(self, blocking: bool = True, timeout: float | None = None) -> bool:
+        """Waits for the lock. After ``timeout`` seconds, leaves the queue and returns ``False``.
+
+        :meth:`quorate.Lock.acquire` has the details.
+        """
         timeout = self._timeout if timeout is None else timeout
         return await self._wait(self._core.acquire(self._value, timeout if blocking else 0.0))
 
     async def release(self) -> None:
+        """Releases the lock. Raises :class:`LockLost` if it was lost in the meantime."""
         await self._core.release()
 
     def is_held(self) -> bool:
+        """Returns whether this object holds the lock. It sends no request.
+
+        :meth:`quorate.Lock.is_held` has the details.
+        """
         return self._core.is_held()
 
     async def holder(self) -> Holder | None:
+        """Returns the current holder, or ``None`` if the lock is free."""
         return await self._core.holder()
 
 
@@ -105,21 +125,33 @@ class Election(_Contender):
     """The asynchronous form of :class:`quorate.Election`. A cancelled campaign withdraws."""
 
     async def campaign(self, value: str, timeout: float | None = None) -> bool:
+        """Waits for the leadership. After ``timeout`` seconds, withdraws and returns ``False``.
+
+        :meth:`quorate.Election.campaign` has the details.
+        """
         return await self._wait(self._core.campaign(value, timeout))
 
     async def proclaim(self, value: str) -> None:
+        """Changes the leader's value. Raises :class:`LockLost` if the leadership was lost."""
         await self._core.proclaim(value)
 
     async def resign(self) -> None:
+        """Ends this candidate's leadership, if it has any."""
         await self._core.resign()
 
     def is_leader(self) -> bool:
+        """Returns whether this candidate leads, like :meth:`Lock.is_held`."""
         return self._core.is_held()
 
     async def leader(self) -> Holder | None:
+        """Returns the current leader, or ``None``."""
         return await self._core.holder()
 
     async def observe(self, timeout: float | None = None) -> AsyncGenerator[Holder | None]:
+        """Yields the result of :meth:`leader` now, and again after it changes.
+
+        :meth:`quorate.Election.observe` has the details.
+        """
         observer = self._core.observe()
         try:
             while await self._wait(observer.advance(timeout)):

@@ -68,15 +68,21 @@ class Queue[V = Any](ClusterUser):
 
     @property
     def topic(self) -> str:
+        """The name of the topic."""
         return self._topic.name
 
     async def put(
         self, item: V, block: bool = True, timeout: float | None = None, *, delay: float = 0.0
     ) -> int:
+        """Sends a message, which workers receive after ``delay`` seconds. Returns its id.
+
+        :meth:`quorate.Queue.put` has the details.
+        """
         check_block(block)
         return (await self._topic.put([item], delay, timeout))[0]
 
     async def put_nowait(self, item: V) -> int:
+        """Sends a message, like :meth:`put`."""
         return await self.put(item)
 
     @overload
@@ -98,18 +104,28 @@ class Queue[V = Any](ClusterUser):
         return await self._topic.put_many(items, delay, atomic)
 
     def message(self, item: V, *, delay: float = 0.0) -> Send:
+        """Encodes a message for the ``send`` of :meth:`DistDict.transact`. It sends nothing.
+
+        :meth:`quorate.Queue.message` has the details.
+        """
         return self._topic.prepare(item, delay)
 
     async def get(self, block: bool = True, timeout: float | None = None) -> V:
+        """Removes and returns the oldest message, waiting for one if necessary.
+
+        :meth:`quorate.Queue.get` has the details.
+        """
         (message,) = await self.get_many(1, block, timeout)
         return message.message
 
     async def get_nowait(self) -> V:
+        """Removes and returns the oldest message, or raises :class:`queue.Empty`."""
         return await self.get(block=False)
 
     async def get_many(
         self, count: int, block: bool = True, timeout: float | None = None
     ) -> list[Message[V]]:
+        """Removes and returns up to ``count`` messages. It waits for one, like :meth:`get`."""
         taken = await self._wait(removal.take(self._topic, count, block, timeout))
         attempts = itertools.count()
 
@@ -127,31 +143,47 @@ class Queue[V = Any](ClusterUser):
     async def take(
         self, *, ack_within: float, block: bool = True, timeout: float | None = None
     ) -> Delivery[V]:
+        """Returns the oldest message for processing. It waits and raises like :meth:`get`.
+
+        :meth:`quorate.Queue.take` has the details.
+        """
         return (await self.take_many(1, ack_within=ack_within, block=block, timeout=timeout))[0]
 
     async def take_many(
         self, count: int, *, ack_within: float, block: bool = True, timeout: float | None = None
     ) -> list[Delivery[V]]:
+        """Returns up to ``count`` messages for processing. It waits for one, like :meth:`take`."""
         received = await self._wait(self._topic.next(Take(count, ack_within), block, timeout))
         return self._topic.deliveries(received)
 
     async def ack(self, delivery: Delivery[V]) -> bool:
+        """Removes a message that :meth:`take` returned.
+
+        :meth:`quorate.Queue.ack` has the details.
+        """
         return not await self.ack_many([delivery])
 
     async def ack_many(self, deliveries: Iterable[Delivery[V]]) -> list[Delivery[V]]:
+        """Acknowledges several deliveries. Returns the invalid ones."""
         return await self._topic.settle(deliveries, self._topic.ack)
 
     async def extend(self, delivery: Delivery[V], ack_within: float) -> bool:
+        """Sets a new visibility timeout, from now. Returns whether the delivery was valid."""
         return not await self.extend_many([delivery], ack_within)
 
     async def extend_many(
         self, deliveries: Iterable[Delivery[V]], ack_within: float
     ) -> list[Delivery[V]]:
+        """Extends several deliveries. Returns the invalid ones."""
         return await self._topic.extend(deliveries, ack_within)
 
     async def nack(
         self, delivery: Delivery[V], *, delay: float = 0.0, error: str = "", permanent: bool = False
     ) -> bool:
+        """Reports that a delivery has failed. Returns whether the delivery was valid.
+
+        :meth:`quorate.Queue.nack` has the details.
+        """
         return not await self.nack_many([delivery], delay=delay, error=error, permanent=permanent)
 
     async def nack_many(
@@ -162,12 +194,18 @@ class Queue[V = Any](ClusterUser):
         error: str = "",
         permanent: bool = False,
     ) -> list[Delivery[V]]:
+        """Reports that several deliveries have failed. Returns the invalid deliveries."""
         return await self._topic.give_back(deliveries, Nack(delay, error, permanent))
 
     async def release(self, delivery: Delivery[V]) -> bool:
+        """Releases an unprocessed message. Returns whether the delivery was valid.
+
+        :meth:`quorate.Queue.release` has the details.
+        """
         return not await self.release_many([delivery])
 
     async def release_many(self, deliveries: Iterable[Delivery[V]]) -> list[Delivery[V]]:
+        """Releases several unprocessed messages. Returns the invalid deliveries."""
         return await self._topic.give_back(deliveries, Nack(is_unprocessed=True))
 
     async def work(
@@ -213,15 +251,22 @@ class Queue[V = Any](ClusterUser):
         after_id: int = 0,
         ids: Iterable[int] | None = None,
     ) -> list[Message[V]]:
+        """Returns up to ``count`` messages that a take would return, without removing them.
+
+        :meth:`quorate.Queue.peek` has the details.
+        """
         return await self._topic.peek(count, state, all_states, after_id, ids)
 
     async def qsize(self) -> int:
+        """Returns the number of waiting messages."""
         return await self._topic.length()
 
     async def empty(self) -> bool:
+        """Returns whether no message is waiting."""
         return await self.qsize() == 0
 
     async def stats(self) -> TopicStats:
+        """Returns the numbers of messages in each state, their size, and the settings."""
         return await self._topic.stats()
 
     async def configure(
@@ -232,14 +277,30 @@ class Queue[V = Any](ClusterUser):
         max_age: float | None = None,
         discard_dead: bool | None = None,
     ) -> TopicSettings:
+        """Changes the given settings, and returns all. ``0`` or ``False`` restores a default.
+
+        :meth:`quorate.Queue.configure` has the details.
+        """
         changes = TopicSettings(max_deliveries, max_bytes, max_age, discard_dead)
         return await self._topic.configure(changes)
 
     async def redrive(self, *, count: int | None = None, ids: Iterable[int] | None = None) -> int:
+        """Moves dead letters back to the waiting state, and returns their number.
+
+        :meth:`quorate.Queue.redrive` has the details.
+        """
         return await self._topic.redrive(count, ids)
 
     async def purge(self, state: State | None = None, ids: Iterable[int] | None = None) -> int:
+        """Removes messages, and returns their number. The settings and the workers stay.
+
+        :meth:`quorate.Queue.purge` has the details.
+        """
         return await self._topic.purge(state, ids)
 
     async def delete(self) -> int:
+        """Deletes the topic. Returns the number of messages that it had.
+
+        :meth:`quorate.Queue.delete` has the details.
+        """
         return await self._topic.delete()

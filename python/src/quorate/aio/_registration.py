@@ -18,6 +18,10 @@ class Registration[V = Any](Local, Opened[RegistrationCore]):
             warnings.warn(text, RuntimeWarning, stacklevel=1)
 
     async def set(self, value: V) -> None:
+        """Changes the value. The key keeps its lease, so it still ends with the registration.
+
+        :meth:`quorate.Registration.set` has the details.
+        """
         await self._core.set(value)
 
     async def _end(self) -> None:

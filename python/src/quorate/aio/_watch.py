@@ -14,6 +14,10 @@ class Watch[V](Local, Opened[WatchCore[V]]):
 
     @property
     def revision(self) -> int:
+        """The revision up to which all changes were received.
+
+        :meth:`quorate.Watch.revision` has the details.
+        """
         return self._core.revision
 
     def __aiter__(self) -> Watch[V]:
@@ -25,6 +29,8 @@ class Watch[V](Local, Opened[WatchCore[V]]):
         return change
 
     async def poll(self, timeout: float | None = 0.0) -> AnyChange[V] | None:
+        """Returns the next change, or ``None`` after ``timeout`` seconds or if the watch is closed.
+        """
         # A full buffer must not keep other tasks from running.
         await asyncio.sleep(0)
         with contextlib.suppress(Closed):
@@ -32,6 +38,10 @@ class Watch[V](Local, Opened[WatchCore[V]]):
         return None
 
     def batches(self, timeout: float | None = None) -> AsyncIterator[Sequence[AnyChange[V]]]:
+        """Yields a list with all changes of one revision at a time.
+
+        :meth:`quorate.Watch.batches` has the details.
+        """
         return _Batches(self, timeout)
 
     async def _poll_batch(self, timeout: float | None) -> Sequence[AnyChange[V]]:
