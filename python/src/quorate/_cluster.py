@@ -21,7 +21,7 @@ class Cluster:
 
     This class is thread-safe. A call goes to the leader if it is known, and otherwise to any
     member, which forwards it. Failed calls are retried on other members for up to ``timeout``
-    seconds. A forked child process opens its own connections.
+    seconds. A forked child process opens its own connections, even if a server has forked it in C.
 
     - ``endpoints``: the members' addresses. The default is ``QUORATE_ENDPOINTS``.
     - ``certs``: a client's folder from ``quorate certs``.

@@ -307,6 +307,9 @@ class Queue[V = Any]:
         the others finish, and raises :class:`JobTimeout`. If the worker handles SIGTERM, it logs
         that error and ends the process with status 1 instead. Let a service manager restart it.
 
+        Before the worker ends the process, it kills all descendants of the process, so that no
+        subprocess of a job runs on beside that job's next attempt.
+
         That exit runs neither ``finally`` blocks nor ``atexit`` functions, because an orderly exit
         would wait for the hung thread. To clean up first, handle SIGTERM yourself, catch the
         exception, and then call ``os._exit(1)``.
