@@ -75,6 +75,11 @@ const AMBIGUOUS: [Code; 7] = [
     Code::Unavailable,
 ];
 
+/// The codes of errors that last until a person intervenes, unless they are [`REJECTIONS`]. The
+/// last one includes an expired session and a lost reply.
+const LASTING: [Code; 4] =
+    [Code::InvalidArgument, Code::NotFound, Code::Unimplemented, Code::FailedPrecondition];
+
 /// The metadata with which a member that cannot serve rejects a request before it has any effect.
 const DRAINING: &str = "quorate-draining";
 
@@ -135,6 +140,12 @@ fn is_undecodable(status: &Status) -> bool {
         && status.message().starts_with("failed to decode Protobuf message")
 }
 
+/// Returns whether no repetition of a write can get past this error.
+fn is_lasting(status: &Status) -> bool {
+    let is_refused = LASTING.contains(&status.code()) && !proves_rejection(status);
+    is_refused || is_denial(status.code(), status.message()) || is_undecodable(status)
+}
+
 fn is_connect_error(status: &Status) -> bool {
     causes(status).any(|error| error.is::<ConnectError>())
 }
@@ -158,6 +169,31 @@ struct RetryState<'a> {
     unanswered: Option<Error>,
 }
 
+/// A write that keeps its sequence number while its caller repeats it.
+pub(crate) struct Write<'a> {
+    retry: RetryState<'a>,
+}
+
+impl Write<'_> {
+    /// Makes one call with the request timeout. A member may answer a long poll after up to `hold`.
+    pub(crate) async fn send<T, C: Call<T>>(
+        &mut self,
+        hold: Duration,
+        request: impl Fn(Channel) -> C,
+    ) -> Result<T, Error> {
+        self.retry.restart(hold);
+        self.retry.run(request).await
+    }
+
+    /// Returns whether the write may have been applied despite the `error` of its last call, and
+    /// another call can still reveal its result.
+    pub(crate) fn is_unresolved(&self, error: &Error) -> bool {
+        let Error::OutcomeUnknown { code, message, .. } = error else { return false };
+        let is_hopeless = is_lasting(&Status::new(*code, message)) || self.retry.is_tls_refused();
+        self.retry.may_be_applied && !is_hopeless
+    }
+}
+
 /// The future of one attempt of a request.
 pub(crate) trait Call<T>: Future<Output = Result<Response<T>, Status>> {}
 
@@ -170,7 +206,7 @@ impl Pool {
         &self,
         request: impl Fn(Channel) -> C,
     ) -> Result<T, Error> {
-        RetryState::new(self, Kind::Read, Duration::ZERO).run(request).await
+        RetryState::new(self, Kind::Read).run(request).await
     }
 
     /// Sends a write, which is retried only in a session.
@@ -178,17 +214,13 @@ impl Pool {
         &self,
         request: impl Fn(Channel) -> C,
     ) -> Result<T, Error> {
-        self.write_held(Duration::ZERO, request).await
+        self.begin_write().retry.run(request).await
     }
 
-    /// Like [`Self::write`], for a long poll that a member may answer after up to `hold`.
-    pub(crate) async fn write_held<T, C: Call<T>>(
-        &self,
-        hold: Duration,
-        request: impl Fn(Channel) -> C,
-    ) -> Result<T, Error> {
+    /// Allocates the sequence number of a write that may need several calls.
+    pub(crate) fn begin_write(&self) -> Write<'_> {
         let ticket = self.options.sessions.then(|| self.sessions.ticket());
-        RetryState { ticket, ..RetryState::new(self, Kind::Write, hold) }.run(request).await
+        Write { retry: RetryState { ticket, ..RetryState::new(self, Kind::Write) } }
     }
 
     /// Sends a write that the server cannot deduplicate. It is sent at most once.
@@ -196,7 +228,7 @@ impl Pool {
         &self,
         request: impl Fn(Channel) -> C,
     ) -> Result<T, Error> {
-        RetryState::new(self, Kind::Write, Duration::ZERO).run(request).await
+        RetryState::new(self, Kind::Write).run(request).await
     }
 
     /// Sends a request once to one endpoint, which need not be in the pool.
@@ -216,8 +248,8 @@ impl Pool {
         slot: &Slot,
         request: impl Fn(Channel) -> C,
     ) -> Result<T, Error> {
-        let mut retry = RetryState::new(self, Kind::Read, Duration::ZERO);
-        retry.attempt(slot, true, &request).await.unwrap_or_else(|| Err(retry.into_error()))
+        let mut retry = RetryState::new(self, Kind::Read);
+        retry.attempt(slot, true, &request).await.unwrap_or_else(|| Err(retry.error()))
     }
 
     /// Sends an idempotent request to the next endpoint after each `interval`, until one succeeds.
@@ -268,12 +300,12 @@ pub(crate) async fn first_message<T>(stream: &mut Streaming<T>) -> Result<T, Sta
 }
 
 impl<'a> RetryState<'a> {
-    fn new(pool: &'a Pool, kind: Kind, hold: Duration) -> Self {
+    fn new(pool: &'a Pool, kind: Kind) -> Self {
         Self {
             pool,
             kind,
-            deadline: Instant::now() + hold + pool.options.request_timeout,
-            hold,
+            deadline: Instant::now() + pool.options.request_timeout,
+            hold: Duration::ZERO,
             ticket: None,
             may_be_applied: false,
             has_discarded_token: false,
@@ -282,8 +314,16 @@ impl<'a> RetryState<'a> {
         }
     }
 
+    /// Begins a call with a new deadline. An unknown outcome of an earlier call stays unknown.
+    fn restart(&mut self, hold: Duration) {
+        self.deadline = Instant::now() + hold + self.pool.options.request_timeout;
+        self.hold = hold;
+        self.has_discarded_token = false;
+        self.unconnected.clear();
+    }
+
     /// Tries one endpoint after another, until the request has a final result or its time is over.
-    async fn run<T, C: Call<T>>(mut self, request: impl Fn(Channel) -> C) -> Result<T, Error> {
+    async fn run<T, C: Call<T>>(&mut self, request: impl Fn(Channel) -> C) -> Result<T, Error> {
         let slots = self.pool.order();
         let deadline = self.deadline;
         let mut backoff = BACKOFF_MIN;
@@ -295,25 +335,31 @@ impl<'a> RetryState<'a> {
                     return result;
                 }
                 if Instant::now() >= deadline {
-                    return Err(self.into_error());
+                    return Err(self.error());
                 }
             }
 
-            if self.unconnected.iter().filter(|it| it.is_tls_failure).count() == slots.len() {
+            if self.is_tls_refused() {
                 self.unanswered.take_if(|error| !error.is_outcome_unknown());
-                return Err(self.into_error());
+                return Err(self.error());
             }
 
             let wake = Instant::now() + backoff;
             // If no endpoint is reachable, fail without waiting for the deadline.
             if self.unanswered.is_none() || wake >= deadline {
-                return Err(self.into_error());
+                return Err(self.error());
             }
 
             sleep_until(wake).await;
             backoff = BACKOFF_MAX.min(backoff * 2);
             self.unconnected.clear();
         }
+    }
+
+    /// Returns whether TLS has failed at every endpoint in the current pass.
+    fn is_tls_refused(&self) -> bool {
+        let refusals = self.unconnected.iter().filter(|attempt| attempt.is_tls_failure);
+        refusals.count() == self.pool.endpoints().count()
     }
 
     /// Makes one attempt. Returns `None` if the next endpoint may be tried.
@@ -534,8 +580,10 @@ impl<'a> RetryState<'a> {
         format!("no answer within its share of {:?}", self.pool.options.request_timeout)
     }
 
-    fn into_error(self) -> Error {
-        self.unanswered.unwrap_or(Error::NotConnected { attempts: self.unconnected })
+    /// Returns the error of a call that has no final result.
+    fn error(&self) -> Error {
+        let not_connected = || Error::NotConnected { attempts: self.unconnected.clone() };
+        self.unanswered.clone().unwrap_or_else(not_connected)
     }
 }
 
@@ -634,6 +682,28 @@ mod tests {
         assert_eq!(classify_in_session(true, &session_status("full")), FailureKind::RetryInSession);
         assert_eq!(classify_in_session(false, &session_status("expired")), FailureKind::Renew);
         assert_eq!(classify_in_session(true, &session_status("expired")), FailureKind::Unknown);
+    }
+
+    #[test]
+    fn a_write_is_not_repeated_after_a_lasting_error() {
+        for status in [
+            session_status("expired"),
+            session_status("reply-too-large"),
+            Status::failed_precondition("quorate: finalize the upgrade"),
+            Status::invalid_argument("quorate: the time for the acknowledgement is too long"),
+            Status::permission_denied("etcdserver: permission denied"),
+        ] {
+            assert!(is_lasting(&status), "{status}");
+        }
+
+        for status in [
+            broken(),
+            Status::deadline_exceeded("no answer within 5s"),
+            Status::resource_exhausted("etcdserver: too many requests"),
+            Status::failed_precondition("etcdserver: rpc not supported for learner"),
+        ] {
+            assert!(!is_lasting(&status), "{status}");
+        }
     }
 
     #[test]

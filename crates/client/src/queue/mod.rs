@@ -6,24 +6,25 @@ pub(crate) mod options;
 pub(crate) mod record;
 mod run;
 mod slots;
+mod take;
 pub(crate) mod txn;
 pub(crate) mod worker;
 
 use std::collections::BTreeSet;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{
-    AckAndTakeRequest, AckAndTakeResponse, AckRequest, AppendRequest, CreateTopicRequest,
-    DeleteTopicRequest, ExtendRequest, LenRequest, ListTopicsRequest, NackRequest, PeekRequest,
-    PurgeResponse, RedriveRequest, TakeRequest, TakeWaitRequest, UpdateTopicRequest,
+    AckRequest, AppendRequest, CreateTopicRequest, DeleteTopicRequest, ExtendRequest, LenRequest,
+    ListTopicsRequest, NackRequest, PeekRequest, PurgeResponse, RedriveRequest, TakeRequest,
+    UpdateTopicRequest,
 };
 use tokio::time::Instant;
 
 use self::options::{NackOptions, PurgeOptions, TopicOptions};
 use self::record::Record;
+use self::take::Take;
 use crate::auth::login::Channel;
 use crate::client::{Client, RESPONSE_BYTES_MAX};
 use crate::error::Error;
@@ -222,11 +223,6 @@ impl Client {
         Ok(unknown)
     }
 
-    async fn ack_and_take(&self, request: AckAndTakeRequest) -> Result<AckAndTakeResponse, Error> {
-        let call = |channel| async { queue(channel).ack_and_take(request.clone()).await };
-        self.pool.write(call).await
-    }
-
     /// Extends the visibility timeout of deliveries to `ack_within` from now. Returns those that
     /// have ended, or are not the newest deliveries of their messages.
     ///
@@ -394,33 +390,11 @@ impl Client {
         loop {
             let left = wait.map(|wait| wait.saturating_sub(begun.elapsed()));
             let hold = left.map_or(WAIT_MAX, |left| left.min(WAIT_MAX));
-            let messages = self.take_held(take, hold).await?;
+            let messages = Take::new(self, take, hold).send().await?;
             if !messages.is_empty() || left == Some(hold) {
                 return Ok(messages);
             }
         }
-    }
-
-    /// Makes one call that waits up to `hold` for a message.
-    async fn take_held(&self, take: &TakeRequest, hold: Duration) -> Result<Vec<Message>, Error> {
-        let until = Instant::now() + hold;
-        let is_unsent = AtomicBool::new(true);
-
-        let call = |channel| async {
-            // A retry waits only for the remaining time.
-            let left = until.saturating_duration_since(Instant::now()).as_millis();
-            let wait_ms = u64::try_from(left).unwrap_or(u64::MAX);
-
-            // A retry must reach the log, which may have the reply to an earlier attempt.
-            let is_first_attempt = is_unsent.swap(false, Ordering::Relaxed);
-
-            let TakeRequest { topic, max, ack_within_ms, is_shared } = take.clone();
-            let request =
-                TakeWaitRequest { topic, max, wait_ms, ack_within_ms, is_first_attempt, is_shared };
-            queue(channel).take_wait(request).await
-        };
-
-        Ok(self.pool.write_held(hold, call).await?.messages)
     }
 
     /// Returns up to `max` messages from the front of a topic, without removing them. Many or

@@ -16,9 +16,10 @@ use tonic::Code;
 
 use super::job::{Job, JobError, Outcome};
 use super::keeper::Keeper;
-use super::millis;
 use super::options::NackOptions;
+use super::take::Take;
 use super::worker::Worker;
+use super::{millis, queue};
 use crate::error::Error;
 use crate::message::Message;
 use crate::retry::BACKOFF_MAX;
@@ -82,26 +83,35 @@ impl<'a> Run<'a> {
     }
 
     /// Takes up to `max` messages. During an outage, it retries until the worker stops.
+    ///
+    /// While the outcome is unknown, it repeats the same take. Its jobs would otherwise use up a
+    /// delivery without having run.
     pub(super) async fn take(&self, max: usize, wait: Duration) -> Result<Vec<Message>, Error> {
         let Worker { client, topic, .. } = self.worker;
         let request = self.take_request(max);
+        let mut retries = Retries::new(&self.keeper);
+        let mut take = Take::new(client, &request, wait);
 
-        let mut has_warned = false;
-        while !self.is_stopping() {
-            match client.wait_for_messages(&request, Some(wait)).await {
-                Err(error) if !is_permanent(&error) => {
-                    if !has_warned {
-                        tracing::warn!(%error, "cannot take a job of '{topic}'; retrying");
-                    }
-                    has_warned = true;
+        loop {
+            let error = match take.send().await {
+                Ok(messages) => {
+                    self.keeper.hold(&messages);
+                    return Ok(messages);
                 }
-                result => return result.inspect(|messages| self.keeper.hold(messages)),
+                Err(error) if is_permanent(&error) => return Err(error),
+                Err(_) if self.is_stopping() => return Ok(Vec::new()),
+                Err(error) => error,
+            };
+            retries.pause(&error, format!("take a job of '{topic}'")).await;
+
+            if take.is_unresolved(&error) {
+                continue;
             }
-
-            sleep(BACKOFF_MAX).await;
+            if self.is_stopping() {
+                return Ok(Vec::new());
+            }
+            take = Take::new(client, &request, wait);
         }
-
-        Ok(Vec::new())
     }
 
     fn take_request(&self, max: usize) -> TakeRequest {
@@ -256,14 +266,15 @@ impl<'a> Run<'a> {
         deliveries: Vec<u64>,
         take_max: Option<usize>,
     ) -> Acknowledged {
+        let mut retries = Retries::new(&self.keeper);
         let combined = match take_max {
-            Some(max) => self.ack_and_take(&deliveries, max).await,
+            Some(max) => self.ack_and_take(&deliveries, max, &mut retries).await,
             None => None,
         };
 
         // The next take reports any error of its own, which must not stop the acknowledgement.
         if combined.is_none()
-            && let Err(error) = self.ack(&deliveries).await
+            && let Err(error) = self.ack(&deliveries, &mut retries).await
         {
             let topic = &self.worker.topic;
             for id in self.keeper.ids(&deliveries) {
@@ -276,37 +287,90 @@ impl<'a> Run<'a> {
         Acknowledged { count: deliveries.len(), taken }
     }
 
-    /// Acknowledges and takes in one write. Returns `None` after any error.
-    async fn ack_and_take(&self, deliveries: &[u64], max: usize) -> Option<Vec<Message>> {
+    /// Acknowledges and takes in one write, which it repeats while the outcome is unknown. Returns
+    /// `None` after any other error.
+    async fn ack_and_take(
+        &self,
+        deliveries: &[u64],
+        max: usize,
+        retries: &mut Retries<'_>,
+    ) -> Option<Vec<Message>> {
         let TakeRequest { topic, max, ack_within_ms, is_shared } = self.take_request(max);
         let deliveries = deliveries.to_vec();
         let request = AckAndTakeRequest { topic, deliveries, max, ack_within_ms, is_shared };
+        let call = |channel| async { queue(channel).ack_and_take(request.clone()).await };
+        let mut write = self.worker.client.pool.begin_write();
 
-        match self.worker.client.ack_and_take(request).await {
-            Ok(response) => {
-                self.keeper.hold(&response.messages);
-                Some(response.messages)
+        loop {
+            let error = match write.send(Duration::ZERO, call).await {
+                Ok(response) => {
+                    self.keeper.hold(&response.messages);
+                    return Some(response.messages);
+                }
+                Err(error) => error,
+            };
+
+            if !write.is_unresolved(&error) || !self.can_repeat_report(retries) {
+                return None;
             }
-            Err(_) => None,
+            retries.pause(&error, format!("end {}", self.describe(&request.deliveries))).await;
         }
     }
 
     /// Acknowledges deliveries. A late acknowledgement is still valid, so it retries during an
-    /// outage. If the worker is stopping, it gives up after the visibility timeout.
-    async fn ack(&self, deliveries: &[u64]) -> Result<Vec<u64>, Error> {
-        let Worker { client, topic, ack_within, .. } = self.worker;
-        let begun = Instant::now();
+    /// outage.
+    async fn ack(&self, deliveries: &[u64], retries: &mut Retries<'_>) -> Result<Vec<u64>, Error> {
+        let Worker { client, topic, .. } = self.worker;
 
         loop {
             let result = client.ack(topic.clone(), deliveries.to_vec()).await;
 
             let is_outage = result.as_ref().is_err_and(|error| !is_permanent(error));
-            let has_time = !self.is_stopping() || begun.elapsed() < *ack_within;
-            if !is_outage || !has_time {
+            if !is_outage || !self.can_repeat_report(retries) {
                 return result;
             }
             sleep(BACKOFF_MAX).await;
         }
+    }
+
+    /// Returns whether a report has time left. A stopping worker allows the visibility timeout.
+    fn can_repeat_report(&self, retries: &Retries<'_>) -> bool {
+        !self.is_stopping() || retries.begun.elapsed() < self.worker.ack_within
+    }
+
+    /// Names the jobs of one request for the log.
+    fn describe(&self, deliveries: &[u64]) -> String {
+        let topic = &self.worker.topic;
+        match self.keeper.ids(deliveries).as_slice() {
+            [id] => format!("job {id} of '{topic}'"),
+            ids => format!("{} jobs of '{topic}'", ids.len()),
+        }
+    }
+}
+
+/// The repetitions of one request.
+struct Retries<'a> {
+    keeper: &'a Keeper,
+    /// The time of the first attempt.
+    begun: Instant,
+    has_warned: bool,
+}
+
+impl<'a> Retries<'a> {
+    fn new(keeper: &'a Keeper) -> Self {
+        Self { keeper, begun: Instant::now(), has_warned: false }
+    }
+
+    /// Waits for the next call. It logs only the first failure.
+    async fn pause(&mut self, error: &Error, action: String) {
+        if !self.has_warned {
+            tracing::warn!(%error, "cannot {action}; retrying");
+            self.has_warned = true;
+        }
+
+        // A worker that waits for the cluster is not blocked, so its extensions must continue.
+        self.keeper.record_activity();
+        sleep(BACKOFF_MAX).await;
     }
 }
 

@@ -4,6 +4,7 @@ mod acks;
 mod calls;
 mod failover;
 mod jobs;
+mod outages;
 mod retries;
 mod space;
 mod transactions;

@@ -21,11 +21,11 @@ use tokio::time::{Instant, advance, sleep};
 use super::bodies;
 use super::waits::ARRIVAL;
 
-const SECOND: Duration = Duration::from_secs(1);
-const HOUR: Duration = Duration::from_hours(1);
+pub(super) const SECOND: Duration = Duration::from_secs(1);
+pub(super) const HOUR: Duration = Duration::from_hours(1);
 
 /// Creates the topic `t` with these messages, and returns a client.
-async fn fill(cluster: &Cluster, messages: &[&'static str]) -> Client {
+pub(super) async fn fill(cluster: &Cluster, messages: &[&'static str]) -> Client {
     let client = cluster.client(0);
     client.create_topic("t").await.unwrap();
     if !messages.is_empty() {
@@ -35,15 +35,15 @@ async fn fill(cluster: &Cluster, messages: &[&'static str]) -> Client {
 }
 
 /// Returns the messages of `t` in all states.
-async fn remaining(client: &Client) -> Vec<String> {
+pub(super) async fn remaining(client: &Client) -> Vec<String> {
     bodies(&client.list_messages("t", 0, 100).await.unwrap())
 }
 
-async fn dead(client: &Client) -> Vec<Message> {
+pub(super) async fn dead(client: &Client) -> Vec<Message> {
     client.peek_state("t", MessageState::Dead, 0, 100).await.unwrap()
 }
 
-async fn succeed(_: Job) -> Result<(), JobError> {
+pub(super) async fn succeed(_: Job) -> Result<(), JobError> {
     Ok(())
 }
 

@@ -1,0 +1,89 @@
+//! The Rust worker's rules for an outage.
+
+use std::time::Duration;
+
+use quorate_client::{Client, Job, JobError, Tally, TopicOptions, Worker};
+use quorate_harness::in_time;
+use quorate_servers::{Cluster, logs};
+use tokio::sync::Barrier;
+use tokio::time::{Instant, sleep};
+
+use super::workers::{SECOND, fill, remaining, succeed};
+
+/// The duration of an outage. It outlasts the timeouts of the clients and of the members.
+const OUTAGE: Duration = Duration::from_secs(10);
+
+/// Starts two members with jobs that may be delivered only once, and returns a client of the
+/// leader. After a partition, only that member can lead again, so it commits what it has received.
+async fn start_pair(jobs: &[&'static str]) -> (Cluster, Client) {
+    let cluster = Cluster::start(2).await;
+    fill(&cluster, jobs).await;
+
+    let client = cluster.members[cluster.leader().await].client(SECOND);
+    client.update_topic("t", TopicOptions::new().max_deliveries(1)).await.unwrap();
+    (cluster, client)
+}
+
+/// Ends a partition after the members have also refused all connections for a while.
+async fn outlast_partition(cluster: &mut Cluster) {
+    logs::wait_for("of 't'; retrying").await;
+    sleep(OUTAGE).await;
+
+    for member in &mut cluster.members {
+        member.stop().await;
+    }
+    sleep(OUTAGE).await;
+
+    cluster.heal();
+    cluster.start_all().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unanswered_take_keeps_its_job() {
+    let (mut cluster, client) = start_pair(&["a"]).await;
+    cluster.partition(&[0]);
+
+    let worker = Worker::new(&client, "t").until_empty();
+    let (tally, ()) = tokio::join!(worker.run(succeed), outlast_partition(&mut cluster));
+
+    assert_eq!(tally, Ok(Tally { succeeded: 1, failed: 0 }));
+    assert_eq!(remaining(&client).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_unanswered_acknowledgement_keeps_the_job_that_it_has_taken() {
+    let (mut cluster, client) = start_pair(&["a", "b", "c"]).await;
+
+    let barrier = &Barrier::new(2);
+    let handler = |job: Job| async move {
+        if job.body() == "a" {
+            barrier.wait().await;
+            barrier.wait().await;
+        }
+        Ok::<(), JobError>(())
+    };
+    let outage = async {
+        barrier.wait().await;
+        cluster.partition(&[0]);
+        barrier.wait().await;
+        outlast_partition(&mut cluster).await;
+    };
+
+    let worker = Worker::new(&client, "t").until_empty();
+    let (tally, ()) = tokio::join!(worker.run(handler), outage);
+
+    assert_eq!(tally, Ok(Tally { succeeded: 3, failed: 0 }));
+    assert_eq!(remaining(&client).await, [""; 0]);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_worker_gives_up_its_take_after_one_call() {
+    let (cluster, client) = start_pair(&["a"]).await;
+    cluster.partition(&[0]);
+
+    let begun = Instant::now();
+    let tally = in_time(Worker::new(&client, "t").run_until(succeed, sleep(OUTAGE))).await;
+
+    assert_eq!(tally, Ok(Tally::default()));
+    assert!(begun.elapsed() < OUTAGE + 3 * SECOND, "{:?}", begun.elapsed());
+}
