@@ -72,9 +72,9 @@ impl Keeper {
         }
     }
 
-    /// Records that a job has succeeded, and returns the time since its last renewal. Its
-    /// extensions continue, because the next handler may block its acknowledgement.
-    pub(super) fn on_succeeded(&self, delivery: u64) -> Duration {
+    /// Records that a job has ended, and returns the time since its last renewal. Its
+    /// extensions continue, because an outage or the next handler may delay its report.
+    pub(super) fn on_ended(&self, delivery: u64) -> Duration {
         let mut state = self.state.lock();
         let Some(held) = state.held.get_mut(&delivery) else { return Duration::ZERO };
 

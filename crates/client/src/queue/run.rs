@@ -141,10 +141,11 @@ impl<'a> Run<'a> {
             Outcome::Unprocessed
         };
 
+        let unextended = self.keeper.on_ended(delivery);
         if outcome != Outcome::Succeeded {
-            self.keeper.release(&[delivery]);
             Box::pin(self.settle(&message, &outcome)).await;
-        } else if self.keeper.on_succeeded(delivery) >= *ack_within {
+            self.keeper.release(&[delivery]);
+        } else if unextended >= *ack_within {
             tracing::warn!("job {id} of '{topic}' was not extended in time, and may run twice");
         }
         Ended { delivery, outcome }
@@ -229,35 +230,26 @@ impl<'a> Run<'a> {
     /// Returns the message of a job that has not succeeded to its topic.
     async fn settle(&self, message: &Message, outcome: &Outcome) {
         let Worker { client, topic, backoff_min, backoff_max, .. } = self.worker;
-        let Message { id, delivery, delivery_count, .. } = *message;
-        let nack = |options| client.nack_with(topic.clone(), [delivery], options);
+        let Message { delivery, delivery_count, .. } = *message;
+        let plain =
+            NackRequest { topic: topic.clone(), deliveries: vec![delivery], ..Default::default() };
+        let nack = |options: NackOptions| options.into_request(topic.clone(), vec![delivery]);
 
-        // These requests need no retries, because the messages also return by themselves.
-        let result = match outcome {
+        let request = match outcome {
             Outcome::Acknowledged | Outcome::Succeeded => return,
             Outcome::Failed(error) => {
                 let delay = with_jitter(backoff(*backoff_min, *backoff_max, delivery_count));
-                nack(NackOptions::new().error(error).delay(delay)).await
+                nack(NackOptions::new().error(error).delay(delay))
             }
-            Outcome::FailedPermanently(error) => {
-                nack(NackOptions::new().error(error).permanent()).await
-            }
-            Outcome::Unprocessed => client.release(topic.clone(), [delivery]).await,
+            Outcome::FailedPermanently(error) => nack(NackOptions::new().error(error).permanent()),
+            Outcome::Unprocessed => NackRequest { is_unprocessed: true, ..plain },
             Outcome::Interrupted => {
-                let request = NackRequest {
-                    topic: topic.clone(),
-                    deliveries: vec![delivery],
-                    delay_ms: millis(INTERRUPTION_MAX),
-                    is_interrupted: true,
-                    ..NackRequest::default()
-                };
-                client.send_nack(request).await
+                NackRequest { delay_ms: millis(INTERRUPTION_MAX), is_interrupted: true, ..plain }
             }
         };
 
-        if let Err(error) = result {
-            tracing::warn!(%error, "cannot end job {id} of '{topic}', which may run again");
-        }
+        let send = || client.send_nack(request.clone());
+        self.report(&[delivery], Retries::new(&self.keeper), send).await;
     }
 
     /// Acknowledges `deliveries`. With `take_max`, it also tries to take that many messages.
@@ -266,76 +258,93 @@ impl<'a> Run<'a> {
         deliveries: Vec<u64>,
         take_max: Option<usize>,
     ) -> Acknowledged {
-        let mut retries = Retries::new(&self.keeper);
-        let combined = match take_max {
-            Some(max) => self.ack_and_take(&deliveries, max, &mut retries).await,
-            None => None,
+        let taken = match take_max {
+            Some(max) => Some(self.ack_and_take(&deliveries, max).await),
+            None => {
+                self.ack(&deliveries, Retries::new(&self.keeper)).await;
+                None
+            }
         };
 
-        // The next take reports any error of its own, which must not stop the acknowledgement.
-        if combined.is_none()
-            && let Err(error) = self.ack(&deliveries, &mut retries).await
-        {
-            let topic = &self.worker.topic;
-            for id in self.keeper.ids(&deliveries) {
-                tracing::warn!(%error, "cannot end job {id} of '{topic}', which may run again");
-            }
-        }
-
         self.keeper.release(&deliveries);
-        let taken = take_max.map(|_| combined.unwrap_or_default());
         Acknowledged { count: deliveries.len(), taken }
     }
 
-    /// Acknowledges and takes in one write, which it repeats while the outcome is unknown. Returns
-    /// `None` after any other error.
-    async fn ack_and_take(
-        &self,
-        deliveries: &[u64],
-        max: usize,
-        retries: &mut Retries<'_>,
-    ) -> Option<Vec<Message>> {
+    /// Acknowledges and takes in one write, which it repeats while the outcome is unknown.
+    async fn ack_and_take(&self, deliveries: &[u64], max: usize) -> Vec<Message> {
         let TakeRequest { topic, max, ack_within_ms, is_shared } = self.take_request(max);
-        let deliveries = deliveries.to_vec();
-        let request = AckAndTakeRequest { topic, deliveries, max, ack_within_ms, is_shared };
+        let request = AckAndTakeRequest {
+            topic,
+            deliveries: deliveries.to_vec(),
+            max,
+            ack_within_ms,
+            is_shared,
+        };
         let call = |channel| async { queue(channel).ack_and_take(request.clone()).await };
+        let mut retries = Retries::new(&self.keeper);
         let mut write = self.worker.client.pool.begin_write();
 
         loop {
             let error = match write.send(Duration::ZERO, call).await {
                 Ok(response) => {
                     self.keeper.hold(&response.messages);
-                    return Some(response.messages);
+                    return response.messages;
                 }
-                Err(error) => error,
+                Err(error) if error.is_outcome_unknown() => error,
+                Err(_) => break,
             };
 
-            if !write.is_unresolved(&error) || !self.can_repeat_report(retries) {
-                return None;
+            if !self.retry_report(deliveries, &error, &mut retries).await {
+                return Vec::new();
             }
-            retries.pause(&error, format!("end {}", self.describe(&request.deliveries))).await;
+            if !write.is_unresolved(&error) {
+                break;
+            }
         }
+
+        // The next take reports any error of its own, which must not stop the acknowledgement.
+        self.ack(deliveries, retries).await;
+        Vec::new()
     }
 
-    /// Acknowledges deliveries. A late acknowledgement is still valid, so it retries during an
-    /// outage.
-    async fn ack(&self, deliveries: &[u64], retries: &mut Retries<'_>) -> Result<Vec<u64>, Error> {
+    async fn ack(&self, deliveries: &[u64], retries: Retries<'_>) {
         let Worker { client, topic, .. } = self.worker;
+        let send = || client.ack(topic.clone(), deliveries.to_vec());
+        self.report(deliveries, retries, send).await;
+    }
 
-        loop {
-            let result = client.ack(topic.clone(), deliveries.to_vec()).await;
-
-            let is_outage = result.as_ref().is_err_and(|error| !is_permanent(error));
-            if !is_outage || !self.can_repeat_report(retries) {
-                return result;
+    /// Sends an acknowledgement or a nack until it is answered. Both are safe to repeat, and are
+    /// still valid after their deliveries have expired.
+    async fn report<F>(&self, deliveries: &[u64], mut retries: Retries<'_>, send: impl Fn() -> F)
+    where
+        F: Future<Output = Result<Vec<u64>, Error>>,
+    {
+        while let Err(error) = send().await {
+            if !self.retry_report(deliveries, &error, &mut retries).await {
+                return;
             }
-            sleep(BACKOFF_MAX).await;
         }
     }
 
-    /// Returns whether a report has time left. A stopping worker allows the visibility timeout.
-    fn can_repeat_report(&self, retries: &Retries<'_>) -> bool {
-        !self.is_stopping() || retries.begun.elapsed() < self.worker.ack_within
+    /// Waits for the next call of a report. Returns false if the worker gives it up instead.
+    async fn retry_report(
+        &self,
+        deliveries: &[u64],
+        error: &Error,
+        retries: &mut Retries<'_>,
+    ) -> bool {
+        let Worker { topic, ack_within, .. } = self.worker;
+
+        let is_overdue = self.is_stopping() && retries.begun.elapsed() >= *ack_within;
+        if is_overdue || is_permanent(error) {
+            for id in self.keeper.ids(deliveries) {
+                tracing::warn!(%error, "cannot end job {id} of '{topic}', which may run again");
+            }
+            return false;
+        }
+
+        retries.pause(error, format!("end {}", self.describe(deliveries))).await;
+        true
     }
 
     /// Names the jobs of one request for the log.

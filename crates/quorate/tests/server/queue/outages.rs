@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
-use quorate_client::{Client, Job, JobError, Tally, TopicOptions, Worker};
-use quorate_harness::in_time;
+use quorate_client::message::DeadReason;
+use quorate_client::{Client, Job, JobError, PermanentFailure, Tally, TopicOptions, Worker};
+use quorate_harness::{in_time, wait_for};
 use quorate_servers::{Cluster, logs};
-use tokio::sync::Barrier;
+use tokio::sync::{Barrier, Notify};
 use tokio::time::{Instant, sleep};
 
-use super::workers::{SECOND, fill, remaining, succeed};
+use super::workers::{SECOND, dead, fill, remaining, succeed};
 
 /// The duration of an outage. It outlasts the timeouts of the clients and of the members.
 const OUTAGE: Duration = Duration::from_secs(10);
@@ -86,4 +87,63 @@ async fn a_stopping_worker_gives_up_its_take_after_one_call() {
 
     assert_eq!(tally, Ok(Tally::default()));
     assert!(begun.elapsed() < OUTAGE + 3 * SECOND, "{:?}", begun.elapsed());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_permanent_failure_in_an_outage_is_not_forgotten() {
+    let mut cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &["bad"]).await;
+
+    let started = &Notify::new();
+    let has_stopped = &Notify::new();
+    let give_up = |_: Job| async move {
+        started.notify_one();
+        has_stopped.notified().await;
+        Err::<(), JobError>(PermanentFailure::new("bad input").into())
+    };
+
+    // A running worker retries for longer than the visibility timeout.
+    let worker = Worker::new(&cluster.members[0].client(SECOND), "t").ack_within(5 * SECOND);
+    let outage = async {
+        started.notified().await;
+        cluster.members[0].stop().await;
+        has_stopped.notify_one();
+
+        logs::wait_for("cannot end job 1 of 't'; retrying").await;
+        sleep(OUTAGE).await;
+        cluster.start_all().await;
+        wait_for("the dead letter", async || dead(&client).await.pop()).await;
+    };
+    assert_eq!(worker.run_until(give_up, outage).await, Ok(Tally { succeeded: 0, failed: 1 }));
+
+    let message = dead(&client).await.remove(0);
+    assert_eq!(message.dead_reason(), DeadReason::PermanentFailure);
+    assert_eq!(message.delivery_count, 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_stopping_worker_repeats_each_report_for_the_visibility_timeout() {
+    for body in ["succeeds", "fails", "gives up", "releases"] {
+        let (cluster, client) = start_pair(&[body, "next"]).await;
+
+        let handler = async |job: Job| -> Result<(), JobError> {
+            cluster.partition(&[0]);
+            match body {
+                "fails" => return Err("no such customer".into()),
+                "gives up" => return Err(PermanentFailure::new("bad input").into()),
+                "releases" => job.release(),
+                _ => {}
+            }
+            Ok(())
+        };
+
+        // The stop follows the first attempt, so the acknowledgement shares its write with a take.
+        let begun = Instant::now();
+        let worker = Worker::new(&client, "t").ack_within(OUTAGE);
+        in_time(worker.run_until(handler, sleep(OUTAGE / 2))).await.unwrap();
+
+        let elapsed = begun.elapsed();
+        assert!((OUTAGE..OUTAGE + 2 * SECOND).contains(&elapsed), "{body}: {elapsed:?}");
+        assert!(logs::text().contains("cannot end job 1 of 't', which may run again"), "{body}");
+    }
 }
