@@ -30,7 +30,7 @@ const RENEWALS_MAX: u32 = 3;
 /// The effect of a request on the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Kind {
-    /// The request changes nothing and is safe to retry.
+    /// The request is safe to retry, because it changes nothing or is idempotent.
     Read,
     /// The request must not be applied twice.
     Write,
@@ -157,6 +157,8 @@ struct RetryState<'a> {
     deadline: Instant,
     /// The time for which a member may delay its response to a long poll.
     hold: Duration,
+    /// The longest time for one step of an attempt, if the request must leave a silent member early.
+    attempt_timeout: Option<Duration>,
     /// The sequence number of a write in a session.
     ticket: Option<Ticket>,
     /// True if an earlier attempt of this write may have been applied.
@@ -207,6 +209,16 @@ impl Pool {
         request: impl Fn(Channel) -> C,
     ) -> Result<T, Error> {
         RetryState::new(self, Kind::Read).run(request).await
+    }
+
+    /// Sends a write that may be applied any number of times. It needs no session, and is retried
+    /// like a read. An endpoint that is silent for `attempt_timeout` loses the rest of its share.
+    pub(crate) async fn write_idempotent<T, C: Call<T>>(
+        &self,
+        attempt_timeout: Option<Duration>,
+        request: impl Fn(Channel) -> C,
+    ) -> Result<T, Error> {
+        RetryState { attempt_timeout, ..RetryState::new(self, Kind::Read) }.run(request).await
     }
 
     /// Sends a write, which is retried only in a session.
@@ -306,6 +318,7 @@ impl<'a> RetryState<'a> {
             kind,
             deadline: Instant::now() + pool.options.request_timeout,
             hold: Duration::ZERO,
+            attempt_timeout: None,
             ticket: None,
             may_be_applied: false,
             has_discarded_token: false,
@@ -491,7 +504,8 @@ impl<'a> RetryState<'a> {
     fn preparation_deadline(&self, is_last: bool) -> Instant {
         let now = Instant::now();
         let left = self.deadline.saturating_duration_since(now);
-        if is_last { self.deadline } else { now + left.min(self.pool.options.request_timeout) / 2 }
+        let share = if is_last { left } else { left.min(self.pool.options.request_timeout) / 2 };
+        now + self.limit(share)
     }
 
     /// Returns the deadline of one attempt. Unless this is the last endpoint, half of the time left
@@ -500,7 +514,13 @@ impl<'a> RetryState<'a> {
         let now = Instant::now();
         let left = self.deadline.saturating_duration_since(now);
         let hold = self.hold.min(left);
-        if is_last { self.deadline } else { now + hold + (left - hold) / 2 }
+        let share = if is_last { left } else { hold + (left - hold) / 2 };
+        now + self.limit(share)
+    }
+
+    /// Shortens the time of a step to the timeout of an attempt.
+    fn limit(&self, time: Duration) -> Duration {
+        self.attempt_timeout.map_or(time, |timeout| time.min(timeout))
     }
 
     /// Handles an attempt that timed out.
@@ -569,12 +589,12 @@ impl<'a> RetryState<'a> {
     }
 
     fn out_of_time(&self) -> String {
-        format!("no answer within {:?}", self.hold + self.pool.options.request_timeout)
+        format!("no answer within {:?}", self.limit(self.hold + self.pool.options.request_timeout))
     }
 
     /// Describes a step that has reached its [`Self::preparation_deadline`].
     fn out_of_share(&self, is_last: bool) -> String {
-        if is_last {
+        if is_last || self.attempt_timeout.is_some() {
             return self.out_of_time();
         }
         format!("no answer within its share of {:?}", self.pool.options.request_timeout)

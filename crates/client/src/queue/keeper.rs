@@ -15,8 +15,8 @@ use super::DELIVERIES_MAX;
 use super::worker::{Worker, describe_process};
 use crate::message::Message;
 
-/// The number of extensions within the visibility timeout. One of them may fail.
-const EXTENSIONS_PER_PERIOD: u32 = 3;
+/// The shortest time that a member gets to answer an extension.
+const ATTEMPT_TIMEOUT_MIN: Duration = Duration::from_millis(500);
 
 /// The time after which the log names a running job.
 const LONG_JOB: Duration = Duration::from_mins(1);
@@ -134,8 +134,11 @@ impl State {
 
 /// Extends all deliveries in one request, whenever the oldest one needs it.
 async fn keep_extending(worker: &Worker, state: &Mutex<State>) {
-    let Worker { client, topic, ack_within, job_timeout, .. } = worker;
-    let interval = *ack_within / EXTENSIONS_PER_PERIOD;
+    let Worker { client, topic, job_timeout, .. } = worker;
+    let interval = worker.extension_interval();
+
+    // A silent member must not use up the time that the deliveries have left.
+    let attempt_timeout = ATTEMPT_TIMEOUT_MIN.max(interval / 2);
 
     loop {
         // A job that arrives during this sleep is due only after it.
@@ -155,7 +158,8 @@ async fn keep_extending(worker: &Worker, state: &Mutex<State>) {
         }
 
         for batch in deliveries.chunks(DELIVERIES_MAX) {
-            match client.extend(topic.clone(), batch.to_vec(), *ack_within).await {
+            let request = worker.extend_request(batch.to_vec());
+            match client.extend_afresh(&request, Some(attempt_timeout)).await {
                 Ok(unknown) => {
                     state.lock().on_extended(batch, &unknown.into_iter().collect(), sent_at)
                 }

@@ -242,12 +242,19 @@ impl Client {
             ack_within_ms: millis(ack_within),
             is_exclusive: false,
         };
-        self.send_extend(request).await
-    }
-
-    async fn send_extend(&self, request: ExtendRequest) -> Result<Vec<u64>, Error> {
         let call = |channel| async { queue(channel).extend(request.clone()).await };
         Ok(self.pool.write(call).await?.unknown)
+    }
+
+    /// Sends a worker's extension. In a session, a retry would receive the saved reply, which
+    /// neither restarts the time nor shows that the deliveries are still valid.
+    async fn extend_afresh(
+        &self,
+        request: &ExtendRequest,
+        attempt_timeout: Option<Duration>,
+    ) -> Result<Vec<u64>, Error> {
+        let call = |channel| async { queue(channel).extend(request.clone()).await };
+        Ok(self.pool.write_idempotent(attempt_timeout, call).await?.unknown)
     }
 
     /// Reports that deliveries have failed. After `delay`, their messages wait behind all others.

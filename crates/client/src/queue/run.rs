@@ -162,7 +162,7 @@ impl<'a> Run<'a> {
         };
 
         while !self.is_stopping() {
-            match client.send_extend(request.clone()).await {
+            match client.extend_afresh(&request, None).await {
                 Ok(unknown) => return unknown.is_empty(),
                 Err(error) if is_permanent(&error) => return false,
                 Err(_) => sleep(BACKOFF_MAX).await,

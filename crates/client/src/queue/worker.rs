@@ -8,9 +8,11 @@ use std::pin::pin;
 use std::time::Duration;
 
 use futures_util::stream::{FuturesUnordered, StreamExt};
+use quorate_proto::v1::ExtendRequest;
 use tokio::task::yield_now;
 
 use super::job::{Job, JobError, Outcome};
+use super::millis;
 use super::run::{Acknowledged, Ended, Run};
 use super::slots::{Slots, Step};
 use crate::client::Client;
@@ -22,6 +24,9 @@ const TAKE_WAIT: Duration = Duration::from_secs(1);
 
 /// That wait in a worker that stops at an empty topic. It delays the end after the last job.
 const TAKE_WAIT_UNTIL_EMPTY: Duration = Duration::from_millis(50);
+
+/// The number of extensions within the visibility timeout. One of them may fail.
+const EXTENSIONS_PER_PERIOD: u32 = 3;
 
 /// A loop that runs a handler for each message of a topic.
 ///
@@ -276,6 +281,16 @@ impl Worker {
         }
 
         failure.map_or(Ok(tally), Err)
+    }
+
+    /// Returns the time between two extensions of a delivery.
+    pub(super) fn extension_interval(&self) -> Duration {
+        self.ack_within / EXTENSIONS_PER_PERIOD
+    }
+
+    pub(super) fn extend_request(&self, deliveries: Vec<u64>) -> ExtendRequest {
+        let ack_within_ms = millis(self.ack_within);
+        ExtendRequest { topic: self.topic.clone(), deliveries, ack_within_ms, is_exclusive: false }
     }
 
     /// Returns the time for which a take waits for a message.

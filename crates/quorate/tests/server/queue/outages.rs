@@ -1,15 +1,19 @@
 //! The Rust worker's rules for an outage.
 
+use std::future::pending;
 use std::time::Duration;
 
 use quorate_client::message::DeadReason;
-use quorate_client::{Client, Job, JobError, PermanentFailure, Tally, TopicOptions, Worker};
+use quorate_client::{
+    Client, Job, JobError, Options, PermanentFailure, Tally, TopicOptions, Worker,
+};
 use quorate_harness::{in_time, wait_for};
 use quorate_servers::{Cluster, logs};
 use tokio::sync::{Barrier, Notify};
 use tokio::time::{Instant, sleep};
 
-use super::workers::{SECOND, dead, fill, remaining, succeed};
+use super::bodies;
+use super::workers::{HOUR, SECOND, dead, fill, remaining, succeed};
 
 /// The duration of an outage. It outlasts the timeouts of the clients and of the members.
 const OUTAGE: Duration = Duration::from_secs(10);
@@ -145,5 +149,37 @@ async fn a_stopping_worker_repeats_each_report_for_the_visibility_timeout() {
         let elapsed = begun.elapsed();
         assert!((OUTAGE..OUTAGE + 2 * SECOND).contains(&elapsed), "{body}: {elapsed:?}");
         assert!(logs::text().contains("cannot end job 1 of 't', which may run again"), "{body}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_extension_leaves_a_silent_member_before_the_job_expires() {
+    // An extension needs no session to be repeated.
+    for has_sessions in [true, false] {
+        let cluster = Cluster::start(3).await;
+        fill(&cluster, &["job"]).await;
+
+        let leader = cluster.leader().await;
+        let follower = (leader + 1) % 3;
+        let urls = [follower, leader].map(|index| cluster.members[index].client_url());
+        let options = Options::new().request_timeout(HOUR).sessions(has_sessions);
+        let client = Client::connect(urls, options).unwrap();
+
+        let started = Notify::new();
+        let hang = |_: Job| {
+            cluster.partition(&[follower]);
+            started.notify_one();
+            pending::<Result<(), JobError>>()
+        };
+        let take_over = async {
+            started.notified().await;
+            cluster.client(leader).take_wait("t", 1, Some(OUTAGE)).await.unwrap()
+        };
+
+        let worker = Worker::new(&client, "t").ack_within(2 * SECOND);
+        tokio::select! {
+            result = worker.run(hang) => panic!("the worker has ended: {result:?}"),
+            taken = take_over => assert_eq!(bodies(&taken), [""; 0], "{has_sessions}"),
+        }
     }
 }
