@@ -94,10 +94,7 @@ impl<'a> Run<'a> {
 
         loop {
             let error = match take.send().await {
-                Ok(messages) => {
-                    self.keeper.hold(&messages);
-                    return Ok(messages);
-                }
+                Ok(messages) => return Ok(self.receive(messages, take.begun()).await),
                 Err(error) if is_permanent(&error) => return Err(error),
                 Err(_) if self.is_stopping() => return Ok(Vec::new()),
                 Err(error) => error,
@@ -112,6 +109,27 @@ impl<'a> Run<'a> {
             }
             take = Take::new(client, &request, wait);
         }
+    }
+
+    /// Holds the jobs of a take, and returns those that the worker still has. If the answer is
+    /// late, their deliveries may have expired.
+    async fn receive(&self, mut messages: Vec<Message>, begun: Instant) -> Vec<Message> {
+        self.keeper.hold(&messages);
+        if messages.is_empty() || begun.elapsed() < self.worker.extension_interval() {
+            return messages;
+        }
+
+        let deliveries = messages.iter().map(|message| message.delivery).collect();
+        if let Some(lost) = self.confirm(self.worker.extend_request(deliveries)).await {
+            messages.retain(|message| !lost.contains(&message.delivery));
+            return messages;
+        }
+
+        for message in messages {
+            self.settle(&message, &Outcome::Unprocessed).await;
+            self.keeper.release(&[message.delivery]);
+        }
+        Vec::new()
     }
 
     fn take_request(&self, max: usize) -> TakeRequest {
@@ -153,23 +171,34 @@ impl<'a> Run<'a> {
 
     /// Declares that an expiry of this delivery is the job's own fault. Returns true on success.
     async fn declare_exclusive(&self, delivery: u64) -> bool {
-        let Worker { client, topic, ack_within, .. } = self.worker;
-        let request = ExtendRequest {
-            topic: topic.clone(),
-            deliveries: vec![delivery],
-            ack_within_ms: millis(*ack_within),
-            is_exclusive: true,
+        let plain = self.worker.extend_request(vec![delivery]);
+        let lost = self.confirm(ExtendRequest { is_exclusive: true, ..plain }).await;
+        lost.is_some_and(|lost| lost.is_empty())
+    }
+
+    /// Extends the deliveries of jobs that have not begun. It drops and returns those that the
+    /// worker has lost. Returns `None` if the cluster refuses, or if the worker stops first.
+    async fn confirm(&self, request: ExtendRequest) -> Option<Vec<u64>> {
+        let Worker { client, topic, .. } = self.worker;
+        let mut retries = Retries::new(&self.keeper);
+
+        let lost = loop {
+            if self.is_stopping() {
+                return None;
+            }
+            let error = match client.extend_afresh(&request, None).await {
+                Ok(unknown) => break unknown,
+                Err(error) if is_permanent(&error) => return None,
+                Err(error) => error,
+            };
+            retries.pause(&error, format!("extend {}", self.describe(&request.deliveries))).await;
         };
 
-        while !self.is_stopping() {
-            match client.extend_afresh(&request, None).await {
-                Ok(unknown) => return unknown.is_empty(),
-                Err(error) if is_permanent(&error) => return false,
-                Err(_) => sleep(BACKOFF_MAX).await,
-            }
+        for id in self.keeper.ids(&lost) {
+            tracing::warn!("dropping job {id} of '{topic}', whose delivery ended before it began");
         }
-
-        false
+        self.keeper.release(&lost);
+        Some(lost)
     }
 
     /// Calls the handler within its time limit, and logs its failure.
@@ -286,10 +315,7 @@ impl<'a> Run<'a> {
 
         loop {
             let error = match write.send(Duration::ZERO, call).await {
-                Ok(response) => {
-                    self.keeper.hold(&response.messages);
-                    return response.messages;
-                }
+                Ok(response) => return self.receive(response.messages, retries.begun).await,
                 Err(error) if error.is_outcome_unknown() => error,
                 Err(_) => break,
             };

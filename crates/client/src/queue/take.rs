@@ -16,6 +16,7 @@ use crate::retry::Write;
 pub(super) struct Take<'a> {
     request: &'a TakeRequest,
     write: Write<'a>,
+    begun: Instant,
     /// The end of the wait for a message. A retry waits only for the remaining time.
     until: Instant,
     is_unsent: AtomicBool,
@@ -24,10 +25,12 @@ pub(super) struct Take<'a> {
 impl<'a> Take<'a> {
     /// Prepares a take that waits up to `wait` for a message.
     pub(super) fn new(client: &'a Client, request: &'a TakeRequest, wait: Duration) -> Self {
+        let begun = Instant::now();
         Self {
             request,
             write: client.pool.begin_write(),
-            until: Instant::now() + wait,
+            begun,
+            until: begun + wait,
             is_unsent: AtomicBool::new(true),
         }
     }
@@ -49,6 +52,11 @@ impl<'a> Take<'a> {
         };
 
         Ok(self.write.send(left(), call).await?.messages)
+    }
+
+    /// Returns the time of the first attempt, before which none of its deliveries has begun.
+    pub(super) fn begun(&self) -> Instant {
+        self.begun
     }
 
     /// Returns whether another call may still reveal messages that this take has received.

@@ -1,18 +1,21 @@
 //! The Rust worker's rules for an outage.
 
 use std::future::pending;
+use std::pin::pin;
 use std::time::Duration;
 
-use quorate_client::message::DeadReason;
+use parking_lot::Mutex;
+use quorate_client::message::{DeadReason, MessageState};
 use quorate_client::{
     Client, Job, JobError, Options, PermanentFailure, Tally, TopicOptions, Worker,
 };
 use quorate_harness::{in_time, wait_for};
 use quorate_servers::{Cluster, logs};
 use tokio::sync::{Barrier, Notify};
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::bodies;
+use super::waits::ARRIVAL;
 use super::workers::{HOUR, SECOND, dead, fill, remaining, succeed};
 
 /// The duration of an outage. It outlasts the timeouts of the clients and of the members.
@@ -150,6 +153,36 @@ async fn a_stopping_worker_repeats_each_report_for_the_visibility_timeout() {
         assert!((OUTAGE..OUTAGE + 2 * SECOND).contains(&elapsed), "{body}: {elapsed:?}");
         assert!(logs::text().contains("cannot end job 1 of 't', which may run again"), "{body}");
     }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_late_answer_starts_only_the_jobs_that_the_worker_still_has() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &[]).await;
+
+    let started = &Mutex::new(Vec::new());
+    let finished = &Notify::new();
+    let handler = |job: Job| async move {
+        let state = job.client().peek_id("t", job.message().id).await?.map(|found| found.state());
+        started.lock().push((job.message().id, state));
+        finished.notify_one();
+        Ok::<(), JobError>(())
+    };
+
+    // While nobody polls the worker, the answer to its take waits, and both deliveries expire.
+    let worker = Worker::new(&client, "t").concurrency(2).ack_within(SECOND);
+    let mut run = pin!(worker.run_until(handler, finished.notified()));
+    timeout(ARRIVAL, &mut run).await.unwrap_err();
+    client.append("t", ["lost", "kept"]).await.unwrap();
+    sleep(3 * SECOND).await;
+
+    let taken = client.take_with_ack("t", 1, HOUR, None).await.unwrap();
+    assert_eq!(bodies(&taken), ["lost"]);
+
+    assert_eq!(in_time(run).await, Ok(Tally { succeeded: 1, failed: 0 }));
+    assert_eq!(*started.lock(), [(2, Some(MessageState::Running))]);
+    assert!(logs::text().contains("dropping job 1 of 't'"));
+    assert_eq!(client.ack("t", [taken[0].delivery]).await, Ok(Vec::new()));
 }
 
 #[tokio::test(start_paused = true)]
