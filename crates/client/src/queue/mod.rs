@@ -4,6 +4,7 @@ pub(crate) mod job;
 mod keeper;
 pub(crate) mod options;
 pub(crate) mod record;
+mod requests;
 mod run;
 mod slots;
 mod take;

@@ -1,29 +1,19 @@
-//! The loop that takes the messages of a topic, and runs a handler for each.
+//! The worker, which takes the messages of a topic and runs a handler for each.
 //!
 //! **Invariant:** a message is acknowledged only after its handler has succeeded. Every other path
 //! returns it to the topic, at the latest when its visibility timeout ends.
 
-use std::future::{pending, ready};
-use std::pin::pin;
+use std::future::pending;
 use std::time::Duration;
 
-use futures_util::stream::{FuturesUnordered, StreamExt};
-use quorate_proto::v1::ExtendRequest;
+use quorate_proto::v1::{ExtendRequest, NackRequest};
 use tokio::task::yield_now;
 
 use super::job::{Job, JobError, Outcome};
 use super::millis;
-use super::run::{Acknowledged, Ended, Run};
-use super::slots::{Slots, Step};
+use super::run::Run;
 use crate::client::Client;
 use crate::error::Error;
-
-/// The longest wait of one take. A stop lets the take finish, because a cancelled one may already
-/// have received a message. An idle worker therefore stops within this time.
-const TAKE_WAIT: Duration = Duration::from_secs(1);
-
-/// That wait in a worker that stops at an empty topic. It delays the end after the last job.
-const TAKE_WAIT_UNTIL_EMPTY: Duration = Duration::from_millis(50);
 
 /// The number of extensions within the visibility timeout. One of them may fail.
 const EXTENSIONS_PER_PERIOD: u32 = 3;
@@ -71,7 +61,7 @@ pub struct Worker {
     pub(super) job_timeout: Option<Duration>,
     pub(super) backoff_min: Duration,
     pub(super) backoff_max: Duration,
-    stops_when_empty: bool,
+    pub(super) stops_when_empty: bool,
 }
 
 /// The results of the handlers that a [`Worker`] has run.
@@ -211,76 +201,11 @@ impl Worker {
         tracing::info!("taking the jobs of '{}' in {}", self.topic, describe_process());
 
         let run = Run::new(self);
-        let mut stop = pin!(stop);
-        let mut interruption = pin!(async {
-            interrupt.await;
-            run.interrupt().await;
-        });
 
         // The keeper's new task may be queued on this thread, which a handler can block.
         yield_now().await;
 
-        let mut slots = Slots::new(self.concurrency);
-        let mut jobs = FuturesUnordered::new();
-        let mut takes = FuturesUnordered::new();
-        let mut acks = FuturesUnordered::new();
-        let mut is_last_take = false;
-        let mut tally = Tally::default();
-        let mut failure = None;
-
-        let mut has_changed = true;
-        while !(run.is_stopping() && slots.is_idle()) {
-            let mut taken = None;
-            tokio::select! {
-                // The stop comes first, so that no job begins after it. The requests come last, so
-                // that all jobs which have ended by then share them.
-                biased;
-                () = &mut interruption => break,
-                () = &mut stop, if !run.is_stopping() => run.stop(),
-                Some(result) = takes.next() => {
-                    let messages = Result::unwrap_or_else(result, |error| {
-                        failure = Some(error);
-                        Vec::new()
-                    });
-                    if failure.is_some() || (is_last_take && Vec::is_empty(&messages)) {
-                        run.stop();
-                    }
-                    taken = Some(messages);
-                }
-                Some(Acknowledged { count, taken: next }) = acks.next() => {
-                    slots.on_acknowledged(count);
-                    taken = next;
-                }
-                Some(Ended { delivery, outcome }) = jobs.next() => {
-                    tally.add(&outcome);
-                    slots.on_ended(delivery, &outcome);
-                }
-                () = ready(()), if has_changed => {
-                    while let Some(step) = slots.next_step(run.is_stopping()) {
-                        match step {
-                            Step::Take { max } => {
-                                // A running job may still append a message.
-                                is_last_take = self.stops_when_empty && !slots.has_jobs();
-                                takes.push(run.take(max, self.take_wait(is_last_take)));
-                            }
-                            Step::Ack { deliveries, take_max } => {
-                                acks.push(run.acknowledge(deliveries, take_max));
-                            }
-                            Step::RunAlone(message) => jobs.push(run.process(&handler, message)),
-                        }
-                    }
-                    has_changed = false;
-                    continue;
-                }
-            }
-
-            has_changed = true;
-            for message in taken.map(|messages| slots.on_taken(messages)).unwrap_or_default() {
-                jobs.push(run.process(&handler, message));
-            }
-        }
-
-        failure.map_or(Ok(tally), Err)
+        run.execute(handler, stop, interrupt).await
     }
 
     /// Returns the time between two extensions of a delivery.
@@ -293,20 +218,13 @@ impl Worker {
         ExtendRequest { topic: self.topic.clone(), deliveries, ack_within_ms, is_exclusive: false }
     }
 
-    /// Returns the time for which a take waits for a message.
-    fn take_wait(&self, is_last_take: bool) -> Duration {
-        if is_last_take {
-            Duration::ZERO
-        } else if self.stops_when_empty {
-            TAKE_WAIT_UNTIL_EMPTY
-        } else {
-            TAKE_WAIT
-        }
+    pub(super) fn nack_request(&self, deliveries: Vec<u64>) -> NackRequest {
+        NackRequest { topic: self.topic.clone(), deliveries, ..NackRequest::default() }
     }
 }
 
 impl Tally {
-    fn add(&mut self, outcome: &Outcome) {
+    pub(super) fn add(&mut self, outcome: &Outcome) {
         match outcome {
             Outcome::Succeeded | Outcome::Acknowledged => self.succeeded += 1,
             Outcome::Failed(_) | Outcome::FailedPermanently(_) => self.failed += 1,
