@@ -14,6 +14,7 @@ use std::path::PathBuf;
 
 use quorate_client::TxnFailure;
 
+use super::failure::Failure;
 use crate::output::note;
 
 /// The variable with the path of the file.
@@ -87,26 +88,40 @@ impl Reporter {
         start.is_some_and(|start| (start..arguments.len()).any(begins_ack))
     }
 
+    /// Reports a transaction that is about to be sent. This report remains if the process is killed.
+    ///
+    /// Fails if the worker could not learn of a rejection, because it would then acknowledge the job.
+    pub(super) fn announce(&self) -> Result<(), Failure> {
+        self.write(Some(&TxnFailure::pending())).map_err(|error| {
+            Failure::new(format!(
+                "cannot report to the worker through {}: {error}; the transaction was not sent. \
+                 Run it as the worker's user, where it can write the file in {FILE_VARIABLE}",
+                self.path.display()
+            ))
+        })
+    }
+
     /// Replaces the content of the file. `None` means that the job is acknowledged.
     pub(super) fn report(&self, failure: Option<&TxnFailure>) {
-        let text = match failure {
-            Some(TxnFailure::Rejected(cause)) => format!("{REJECTED_MARK}{cause}"),
-            Some(TxnFailure::Unconfirmed(cause)) => cause.clone(),
-            None => String::new(),
-        };
-
-        if let Err(error) = self.write(&text) {
+        if let Err(error) = self.write(failure) {
             let path = self.path.display();
             note(&format!("Warning: cannot report to the worker through {path}: {error}."));
         }
     }
 
-    fn write(&self, text: &str) -> io::Result<()> {
+    fn write(&self, failure: Option<&TxnFailure>) -> io::Result<()> {
+        let text = match failure {
+            Some(TxnFailure::Rejected(cause)) => format!("{REJECTED_MARK}{cause}"),
+            Some(TxnFailure::Unconfirmed(cause)) => cause.clone(),
+            None => String::new(),
+        };
         let mut file = File::options().write(true).open(&self.path)?;
 
         // A length needs no space, so the worker learns of the failure even if the disk is full.
+        // It then lacks only the cause.
         file.set_len(text.len() as u64)?;
-        file.write_all(text.as_bytes())
+        file.write_all(text.as_bytes()).ok();
+        Ok(())
     }
 }
 

@@ -152,6 +152,21 @@ fn a_job_leaves_its_topic_only_if_its_last_transaction_has_acknowledged_it() {
 }
 
 #[test]
+fn a_transaction_that_cannot_report_to_its_worker_is_not_sent() {
+    let shell = Shell::start();
+    shell.succeeds("send t job");
+
+    // A process in a container has the variable, but not the file.
+    let txn = "$CLIENT txn --put k v --ack t $QUORATE_DELIVERY";
+    let script = format!("QUORATE_TXN_ERROR_FILE=missing/file {txn} >&2");
+    let outcome = run_command(&mut shell.worker("--until-empty --backoff 1h --json", &script));
+
+    assert_eq!(outcome.stdout, "{\"succeeded\":0,\"failed\":1}\n");
+    assert!(outcome.stderr.contains("the transaction was not sent"), "{outcome:?}");
+    assert_eq!(shell.fields("state"), ["delayed"]);
+}
+
+#[test]
 #[cfg(target_os = "linux")]
 fn a_take_keeps_the_messages_that_it_cannot_print() {
     let shell = Shell::start();

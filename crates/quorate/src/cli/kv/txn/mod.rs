@@ -34,7 +34,8 @@ etcdctl. Each item is a line, and an empty line ends a list. Flags and input can
 
 --put, --ack and --send take effect only if all conditions hold. If a delivery is no longer valid,
 nothing changes, and the exit status is 1. Under `take --exec`, a job fails unless the last
-transaction with its --ack has succeeded, even if its program exits with 0.
+transaction with its --ack has succeeded, even if its program exits with 0. The worker learns that
+through the file in QUORATE_TXN_ERROR_FILE. If this command cannot write there, it sends nothing.
 
 The output is SUCCESS or FAILURE, followed by the results. Without --check, both exit with 0.";
 
@@ -148,11 +149,10 @@ impl Txn {
 /// should acknowledge this process's job, the worker learns the result too.
 async fn transact(session: &Session, txn: QueueTxn) -> Result<bool, Failure> {
     let reporter = Reporter::for_txn();
-
-    // This report remains if the process is killed.
     if let Some(reporter) = &reporter {
-        reporter.report(Some(&TxnFailure::pending()));
+        reporter.announce()?;
     }
+
     let result = session.client.transact(txn).await;
     if let Some(reporter) = &reporter {
         reporter.report(TxnFailure::of(&result).as_ref());
