@@ -63,6 +63,18 @@ pub enum Error {
         /// The oldest revision at which a watch can start.
         compact_revision: i64,
     },
+    /// A watch cannot continue, because the cluster has lost revisions that it once had. As after a
+    /// compaction, the kind is [`ErrorKind::Compacted`].
+    #[error(
+        "the cluster's revision went back from {reached} to {revision}, so its data was replaced; \
+         read the keys again, and watch from their revision"
+    )]
+    RevisionWentBack {
+        /// The highest revision that the cluster is known to have reached.
+        reached: i64,
+        /// The cluster's current revision.
+        revision: i64,
+    },
     /// A lease, a lock or a leadership is lost.
     #[error(transparent)]
     Lost(#[from] Loss),
@@ -125,7 +137,7 @@ impl Error {
     /// # }
     /// ```
     pub fn kind(&self) -> Option<ErrorKind> {
-        if matches!(self, Self::Compacted { .. }) {
+        if matches!(self, Self::Compacted { .. } | Self::RevisionWentBack { .. }) {
             return Some(ErrorKind::Compacted);
         }
 
@@ -135,9 +147,11 @@ impl Error {
     /// Returns the gRPC status code, if any.
     pub fn code(&self) -> Option<Code> {
         match self {
-            Self::Endpoint(_) | Self::Compacted { .. } | Self::Lost(_) | Self::Blocked { .. } => {
-                None
-            }
+            Self::Endpoint(_)
+            | Self::Compacted { .. }
+            | Self::RevisionWentBack { .. }
+            | Self::Lost(_)
+            | Self::Blocked { .. } => None,
             Self::NotConnected { .. } => Some(Code::Unavailable),
             Self::Rejected { code, .. }
             | Self::NoAnswer { code, .. }
@@ -150,6 +164,7 @@ impl Error {
         match self {
             Self::Endpoint(_)
             | Self::Compacted { .. }
+            | Self::RevisionWentBack { .. }
             | Self::Lost(_)
             | Self::Blocked { .. }
             | Self::NotConnected { .. } => None,
@@ -162,9 +177,11 @@ impl Error {
     /// Returns the endpoint that the error refers to, if any.
     pub fn endpoint(&self) -> Option<&Endpoint> {
         match self {
-            Self::Endpoint(_) | Self::Compacted { .. } | Self::Lost(_) | Self::Blocked { .. } => {
-                None
-            }
+            Self::Endpoint(_)
+            | Self::Compacted { .. }
+            | Self::RevisionWentBack { .. }
+            | Self::Lost(_)
+            | Self::Blocked { .. } => None,
             Self::NotConnected { attempts } => attempts.last().map(|attempt| &attempt.endpoint),
             Self::Rejected { endpoint, .. }
             | Self::NoAnswer { endpoint, .. }
@@ -183,6 +200,7 @@ impl Error {
             Self::Lost(loss) => *loss == Loss::AccessDenied,
             Self::Endpoint(_)
             | Self::Compacted { .. }
+            | Self::RevisionWentBack { .. }
             | Self::Blocked { .. }
             | Self::NoAnswer { .. }
             | Self::OutcomeUnknown { .. } => false,

@@ -150,7 +150,8 @@ impl Observer {
     /// Waits for a change of the leader or its value. The first call returns as soon as there is a
     /// leader. `None` means that the last candidate has left. Cancelling the call loses no change.
     ///
-    /// If a compaction has discarded unreported changes, the observer skips to the current leader.
+    /// If a compaction has discarded unreported changes, or if the cluster's data was replaced, the
+    /// observer skips to the current leader.
     ///
     /// # Errors
     ///

@@ -4,6 +4,8 @@
 //! no later event has. A new stream can therefore resume there at any member.
 
 use std::convert::Infallible;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -59,15 +61,17 @@ impl Client {
     ) -> Result<Watch, Error> {
         let (key, range_end) = options.span.bounds(key.into());
         let mut request = WatchCreateRequest { key, range_end, ..options.rest };
-        let open = |channel| Stream::open(channel, request.clone(), self.probe_interval());
-        let stream = self.pool.read(open).await?;
+        let reached = Reached::default();
+        let open =
+            |channel| Stream::open(channel, request.clone(), self.probe_interval(), &reached);
+        let stream = self.pool.read(open).await??;
         if request.start_revision == 0 {
             request.start_revision = stream.created_revision.saturating_add(1);
         }
 
         let (sender, changes) = mpsc::channel(BUFFERED_REVISIONS_MAX);
         let mut task = JoinSet::new();
-        task.spawn(Cursor { client: self.clone(), request, sender }.run(stream));
+        task.spawn(Cursor { client: self.clone(), request, reached, sender }.run(stream));
         Ok(Watch { changes, error: None, _task: task })
     }
 
@@ -243,8 +247,10 @@ impl Watch {
     ///
     /// # Errors
     ///
-    /// [`Error::Compacted`] if the next revision has been discarded. All later calls return the
-    /// same error. Read the keys again, and start a new watch after the revision of that read.
+    /// [`Error::Compacted`] if the next revision has been discarded, and
+    /// [`Error::RevisionWentBack`] if the cluster's data was replaced by older data. Both have the
+    /// [kind](Error::kind) `Compacted`, and all later calls return the same error. Read the keys
+    /// again, and start a new watch after the revision of that read.
     /// The watch also ends if the client [loses its access](Error::is_access_denied).
     ///
     /// # Panics
@@ -264,6 +270,7 @@ impl Watch {
 struct Cursor {
     client: Client,
     request: WatchCreateRequest,
+    reached: Reached,
     sender: mpsc::Sender<Result<Changes, Error>>,
 }
 
@@ -276,7 +283,7 @@ impl Cursor {
     async fn forward(&mut self, mut stream: Stream) -> Result<Infallible, Error> {
         let interval = self.client.probe_interval();
         loop {
-            match stream.next().await {
+            match stream.next().await? {
                 Some(WatchResponse { compact_revision: compact_revision @ 1.., .. }) => {
                     let revision = self.request.start_revision;
                     return Err(Error::Compacted { revision, compact_revision });
@@ -285,8 +292,10 @@ impl Cursor {
                 Some(_) | None => {
                     drop(stream);
                     sleep(BACKOFF_MIN).await;
-                    let open = |channel| Stream::open(channel, self.request.clone(), interval);
-                    stream = self.client.pool.race(BACKOFF_MAX, open).await?;
+                    let open = |channel| {
+                        Stream::open(channel, self.request.clone(), interval, &self.reached)
+                    };
+                    stream = self.client.pool.race(BACKOFF_MAX, open).await??;
                 }
             }
         }
@@ -308,7 +317,11 @@ impl Cursor {
     }
 
     fn advance_past(&mut self, revision: i64) {
-        self.request.start_revision = self.request.start_revision.max(revision.saturating_add(1));
+        // A lower revision proves nothing. A member may merely repeat a start in the future.
+        if self.request.start_revision <= revision {
+            self.request.start_revision = revision.saturating_add(1);
+            self.reached.record(revision);
+        }
     }
 
     async fn send(&self, next: Result<Changes, Error>) {
@@ -317,22 +330,54 @@ impl Cursor {
     }
 }
 
+/// The highest revision that the cluster is known to have reached.
+///
+/// A restore or a lost disk can give the cluster a lower one. Its members would then take the
+/// watch's position for a revision in the future, and silently skip all events before it.
+#[derive(Clone, Default)]
+struct Reached(Arc<AtomicI64>);
+
+impl Reached {
+    fn record(&self, revision: i64) {
+        self.0.fetch_max(revision, Ordering::Relaxed);
+    }
+
+    /// Makes a linearizable read. The inner result fails if the cluster's revision went back.
+    async fn check(&self, channel: Channel, key: Bytes) -> Result<Result<(), Error>, Status> {
+        // An event that arrives during the read may be newer than its result.
+        let reached = self.0.load(Ordering::Relaxed);
+        let header = count(channel, key).await?.into_inner().header;
+
+        let revision = header.map_or(reached, |header| header.revision);
+        if revision < reached {
+            return Ok(Err(Error::RevisionWentBack { reached, revision }));
+        }
+
+        self.record(revision);
+        Ok(Ok(()))
+    }
+}
+
 /// One watcher at one member.
 struct Stream {
-    probes: JoinSet<()>,
+    probes: JoinSet<Result<(), Error>>,
     responses: Streaming<WatchResponse>,
     created_revision: i64,
 }
 
 impl Stream {
+    /// Makes one attempt to create the watcher. The inner error ends the watch.
     async fn open(
         channel: Channel,
         request: WatchCreateRequest,
         interval: Duration,
-    ) -> Result<Response<Self>, Status> {
+        reached: &Reached,
+    ) -> Result<Response<Result<Self, Error>>, Status> {
         // The user may have no permission for any other key.
         let key = if request.key.is_empty() { ZERO } else { request.key.clone() };
-        count(channel.clone(), key.clone()).await?;
+        if let Err(error) = reached.check(channel.clone(), key.clone()).await? {
+            return Ok(Response::new(Err(error)));
+        }
 
         // The member keeps the watcher until the requests end, which dropping `sender` ensures.
         let (sender, mut receiver) = mpsc::channel(1);
@@ -349,37 +394,47 @@ impl Stream {
         }
 
         let created_revision = created.header.unwrap_or_default().revision;
+        reached.record(created_revision);
+
         let mut probes = JoinSet::new();
-        probes.spawn(probe_until_failure(channel, key, interval, sender));
-        Ok(Response::new(Self { probes, responses, created_revision }))
+        probes.spawn(probe_until_failure(channel, key, interval, sender, reached.clone()));
+        Ok(Response::new(Ok(Self { probes, responses, created_revision })))
     }
 
     /// Returns the next response, or `None` if the member has failed.
-    async fn next(&mut self) -> Option<WatchResponse> {
+    async fn next(&mut self) -> Result<Option<WatchResponse>, Error> {
         tokio::select! {
             biased;
-            response = self.responses.message() => response.ok().flatten(),
-            _ = self.probes.join_next() => None,
+            response = self.responses.message() => Ok(response.ok().flatten()),
+            ended = self.probes.join_next() => match ended {
+                Some(Ok(Err(error))) => Err(error),
+                Some(Ok(Ok(())) | Err(_)) | None => Ok(None),
+            },
         }
     }
 }
 
 /// Probes a member periodically with a linearizable read, and returns once a probe fails. Progress
 /// notifications are no substitute, because a partitioned member sends them too.
+///
+/// Fails if the cluster's revision went back. A proxy may keep the stream open meanwhile.
 async fn probe_until_failure(
     channel: Channel,
     key: Bytes,
     interval: Duration,
     requests: mpsc::Sender<RequestUnion>,
-) {
+    reached: Reached,
+) -> Result<(), Error> {
     loop {
         sleep(interval).await;
 
         // Progress notifications keep an idle watch ahead of compactions. One pending request is
         // enough.
         drop(requests.try_send(RequestUnion::ProgressRequest(WatchProgressRequest {})));
-        if !matches!(timeout(interval, count(channel.clone(), key.clone())).await, Ok(Ok(_))) {
-            return;
+
+        match timeout(interval, reached.check(channel.clone(), key.clone())).await {
+            Ok(Ok(checked)) => checked?,
+            Ok(Err(_)) | Err(_) => return Ok(()),
         }
     }
 }

@@ -242,6 +242,7 @@ pub(super) fn cause(error: &Error) -> String {
         Error::NotConnected { .. }
         | Error::Endpoint(_)
         | Error::Compacted { .. }
+        | Error::RevisionWentBack { .. }
         | Error::Lost(_)
         | Error::Blocked { .. }
         | Error::NoAnswer { .. }
@@ -272,6 +273,7 @@ fn hint(error: &Error) -> Option<&'static str> {
             Some("check the members with 'quorate status --cluster', or use a longer TTL")
         }
         Error::Compacted { .. } => Some("read the keys again, or use a later --rev"),
+        Error::RevisionWentBack { .. } => Some("--initial does both"),
         Error::Lost(Loss::AccessDenied) => Some(PERMISSION_HINT),
         Error::NotConnected { attempts }
             if attempts.iter().any(|attempt| attempt.is_tls_failure) =>

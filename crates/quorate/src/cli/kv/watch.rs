@@ -37,7 +37,8 @@ environment has QUORATE_WATCH_EVENT_TYPE (PUT or DELETE), QUORATE_WATCH_REVISION
 and QUORATE_WATCH_VALUE.
 If a key or value has a zero byte or exceeds 64 KiB, its variable is unset.
 
-Exit status: 1 if the next revision has been compacted, or if the command fails.";
+Exit status: 1 if the next revision has been compacted, if the cluster's revision went back because
+its data was replaced, or if the command fails.";
 
 /// The maximum size of an environment variable. Linux rejects variables of twice this size.
 const VARIABLE_BYTES_MAX: usize = 64 << 10;

@@ -3,11 +3,13 @@
 use std::time::Duration;
 
 use quorate_client::{
-    Client, DeleteOptions, Election, Error, Lock, Loss, RangeOptions, Txn, WatchOptions,
+    Client, DeleteOptions, Election, Error, ErrorKind, Lock, Loss, PutOptions, RangeOptions, Txn,
+    WatchOptions,
 };
 use quorate_harness::clients::metrics::Page;
 use quorate_harness::{in_time, wait_for};
 use quorate_servers::Cluster;
+use tokio::time::timeout;
 
 /// Waits until `count` clients hold or await the lock `l`.
 async fn wait_for_claims(client: &Client, count: i64) {
@@ -83,4 +85,42 @@ async fn an_observer_sees_every_value_of_every_leader() {
     drop((observer, puts, first));
     let has_none = |page: &Page| page.value("etcd_debugging_mvcc_watcher_total") == 0.0;
     cluster.members[0].metrics_where("all watchers end", has_none).await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn only_a_revision_that_went_back_ends_a_watch() {
+    let mut cluster = Cluster::start(1).await;
+    let client = cluster.members[0].client(Duration::from_secs(1));
+    let put = async |key| client.put(key, "v", PutOptions::new()).await.unwrap();
+
+    // The second watch begins in the future, which the cluster need not have reached.
+    let mut present = client.watch("k", WatchOptions::new()).await.unwrap();
+    let mut future = client.watch("k", WatchOptions::new().start_revision(3)).await.unwrap();
+    cluster.restart_all().await;
+    timeout(Duration::from_secs(3), future.next()).await.unwrap_err();
+
+    put("other").await;
+    put("k").await;
+    assert_eq!(in_time(present.next()).await.unwrap().revision, 3);
+    assert_eq!(in_time(future.next()).await.unwrap().revision, 3);
+
+    cluster.members[0].lose_disk().await;
+    cluster.start_all().await;
+    let error = in_time(present.next()).await.unwrap_err();
+    assert_eq!(error.kind(), Some(ErrorKind::Compacted));
+    assert!(error.to_string().contains("went back from 3 to 1"), "{error}");
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_holder_and_an_observer_notice_that_the_data_was_replaced() {
+    let mut cluster = Cluster::start(1).await;
+    let election = Election::new(&cluster.client(0), "e").ttl(3600);
+    let leadership = election.campaign("a").await.unwrap();
+    let mut observer = election.observe().await.unwrap();
+    assert!(observer.next().await.unwrap().is_some());
+
+    cluster.members[0].lose_disk().await;
+    cluster.start_all().await;
+    assert_eq!(in_time(observer.next()).await, Ok(None));
+    assert_eq!(in_time(leadership.guard().lost()).await, Loss::KeyDeleted);
 }
