@@ -3,14 +3,9 @@
 use bytes::Bytes;
 use quorate_proto::v1::IncrementRequest;
 use quorate_proto::v1::counter_client::CounterClient;
-use tonic::{Code, Response, Status};
 
-use crate::auth::login::Channel;
 use crate::message::IncrementResponse;
 use crate::{Client, Error};
-
-const NEEDS_UPGRADE: &str = "this member has no increments, because it runs etcd or a quorate \
-    before 0.5; upgrade all members to quorate 0.5 or later, and finalize the upgrade";
 
 impl Client {
     /// Adds `by` to a key atomically, and returns the sum. A missing key counts as 0, and an
@@ -26,9 +21,9 @@ impl Client {
     /// # Errors
     ///
     /// See [`Error`]. The kinds [`NotAnInteger`](crate::ErrorKind::NotAnInteger) and
-    /// [`Overflow`](crate::ErrorKind::Overflow) leave the key unchanged. So does a cluster whose
-    /// version is below 0.5. If the [outcome is unknown](Error::is_outcome_unknown), the number was
-    /// added once or not at all.
+    /// [`Overflow`](crate::ErrorKind::Overflow) leave the key unchanged. If the
+    /// [outcome is unknown](Error::is_outcome_unknown), the number was added once or not at all.
+    /// etcd has no counters, and answers with [`Code::Unimplemented`](crate::Code::Unimplemented).
     pub async fn increment(
         &self,
         key: impl Into<Bytes>,
@@ -50,42 +45,7 @@ impl Client {
         ttl: i64,
     ) -> Result<IncrementResponse, Error> {
         let request = IncrementRequest { key: key.into(), by, ttl };
-        self.pool.write(|channel| increment(channel, request.clone())).await
-    }
-}
-
-/// Makes one attempt of [`Client::increment`].
-async fn increment(
-    channel: Channel,
-    request: IncrementRequest,
-) -> Result<Response<IncrementResponse>, Status> {
-    CounterClient::new(channel).increment(request).await.map_err(explain_unknown_service)
-}
-
-/// Replaces the text with which etcd and older members reject a service that they lack. Any other
-/// text with this code, such as that of a peer port, has another cause.
-fn explain_unknown_service(status: Status) -> Status {
-    let is_unknown =
-        status.code() == Code::Unimplemented && status.message().starts_with("unknown service");
-    if is_unknown { Status::unimplemented(NEEDS_UPGRADE) } else { status }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_an_unknown_service_asks_for_an_upgrade() {
-        let explained = |text| explain_unknown_service(Status::unimplemented(text));
-
-        let of_etcd = "unknown service quorate.v1.Counter";
-        let of_quorate = "unknown service quorate.v1.Counter: quorate does not support it";
-        for text in [of_etcd, of_quorate] {
-            assert_eq!(explained(text).code(), Code::Unimplemented);
-            assert_eq!(explained(text).message(), NEEDS_UPGRADE);
-        }
-
-        let of_peer_port = "";
-        assert_eq!(explained(of_peer_port).message(), of_peer_port);
+        let call = |channel| async { CounterClient::new(channel).increment(request.clone()).await };
+        self.pool.write(call).await
     }
 }

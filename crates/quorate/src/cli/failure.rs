@@ -345,7 +345,7 @@ mod tests {
             })
         };
 
-        assert_eq!(hint_for("this member has no increments; upgrade it"), None);
+        assert_eq!(hint_for("quorate does not support it; see docs/reference/etcd.md"), None);
         assert!(hint_for("unknown service quorate.Queue").is_some());
     }
 
