@@ -43,7 +43,6 @@ pub use error::BackupError;
 pub use etcd::{ImportError, hash_kv};
 pub use parallel::load_store;
 pub use position::{LogPosition, Position, Regression};
-pub use quorate_archive::EARLIER_RELEASE_ADVICE;
 pub use quorate_store::Estimate;
 pub use restore::{Restore, RestoreError, RestoreOptions, restore_member};
 pub use salvage::{Salvage, SalvageError};

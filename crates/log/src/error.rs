@@ -6,7 +6,7 @@ use quorate_raft::Index;
 
 use crate::options::Identity;
 
-/// The message for data or a peer from an earlier release that this release does not support.
+/// The message for data from an earlier release that this release does not support.
 pub const EARLIER_RELEASE: &str = "quorate 0.3 or earlier, which this release does not support; \
     run the old cluster with its own release, and copy its data to a new cluster";
 

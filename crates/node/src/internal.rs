@@ -1,7 +1,7 @@
 //! The parts that only quorate's server and its tests need. Semantic versioning does not cover
 //! them, so any release may change them.
 
-pub use quorate_log::{EARLIER_RELEASE, EntryKind};
+pub use quorate_log::EntryKind;
 pub use quorate_net::Listener;
 pub use quorate_raft::{Index, Membership, NodeId, ReplicationState, Term};
 use quorate_replica::sessions::Sessions;

@@ -21,7 +21,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use quorate_log::EARLIER_RELEASE;
 use quorate_net::RemoteAddress;
 use quorate_raft::NodeId;
 use quorate_replica::HistoryId;
@@ -46,11 +45,6 @@ use crate::ids::member_number;
 use crate::membership::{PeerUrls, peer_urls};
 
 pub(super) const PACKAGE: &str = "/quorate.peer.v2.";
-
-/// The gRPC package of the earlier, incompatible releases. The gate rejects its calls, and those
-/// releases do not serve the current package. Neither release can therefore change or stop a member
-/// of the other.
-const EARLIER_PACKAGE: &str = "/quorate.peer.v1.";
 
 /// The start of the paths that the members of etcd request from each other.
 const ETCD_PREFIX: &str = "/raft";
@@ -519,12 +513,6 @@ impl Gated {
         if head.version != Version::HTTP_2 || head.uri.path().starts_with(ETCD_PREFIX) {
             gate.on_foreign_request(&head.headers, &caller).await;
             return Ok(empty_response(StatusCode::NOT_FOUND));
-        }
-
-        if head.uri.path().starts_with(EARLIER_PACKAGE) {
-            let reason = format!("the caller runs {EARLIER_RELEASE}");
-            gate.rejections.log(Some(caller.address), &reason);
-            return Ok(Status::failed_precondition(reason).into_http());
         }
 
         let Some(method) = head.uri.path().strip_prefix(PACKAGE) else {

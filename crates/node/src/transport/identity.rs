@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use quorate_log::EARLIER_RELEASE;
 use quorate_raft::NodeId;
 use quorate_replica::{ConnectionClass, Greeting, HistoryConflict, HistoryId, Version};
 use quorate_wire::Route;
@@ -189,15 +188,13 @@ pub(super) fn reason_to_log(status: &Status, knows_addressee: bool) -> String {
     }
 }
 
-/// Adds the possible causes to the empty answer of a server that does not know the peer services.
+/// Adds the cause to the empty answer of a server that does not know the peer services.
 pub(super) fn explain_unknown_service(status: Status) -> Status {
     if status.code() != Code::Unimplemented || !status.message().is_empty() {
         return status;
     }
 
-    Status::unimplemented(format!(
-        "the address has no peer service, or its member runs {EARLIER_RELEASE}"
-    ))
+    Status::unimplemented("the address has no peer service")
 }
 
 /// Returns whether the caller was rejected by a member of another cluster.

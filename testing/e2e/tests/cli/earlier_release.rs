@@ -1,4 +1,4 @@
-//! The data and the cluster of quorate 0.3.0 are refused, and stay unchanged.
+//! The data of quorate 0.3.0 is refused, and stays unchanged.
 //!
 //! One member of that release has written all fixtures. It had the keys `greeting`, `leased` and
 //! `large`, the user `alice`, and a message in the topic `jobs`. Its segment lacks the final zeros.
@@ -6,14 +6,11 @@
 use std::fs;
 use std::path::Path;
 use std::process::Command;
-use std::sync::mpsc;
 
-use hyper::{HeaderMap, Response};
 use quorate_harness::Member;
 use quorate_harness::directory::{content, difference};
 use quorate_harness::process::{quorate, run_command};
 use tempfile::TempDir;
-use tokio::net::{TcpListener, TcpStream};
 
 const FIXTURES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/fixtures/quorate-0.3");
 const ARCHIVE: &str = "backups/4d959a0ec8e1e239-plain";
@@ -91,41 +88,6 @@ fn a_backup_in_etcds_format_founds_a_cluster_that_keeps_the_old_archive() {
     member.process().stderr.wait_for("uploaded a checkpoint");
     member.stop();
     assert_eq!(difference(&archive_before, &content(&old.path().join(ARCHIVE))), None);
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn a_join_asks_an_old_cluster_only_for_its_status() {
-    let old = Fixtures::copy();
-    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let mut member = old.new_member();
-    member.flags = vec![format!("--join=http://{}", listener.local_addr().unwrap())];
-
-    let (sender, paths) = mpsc::channel();
-    tokio::spawn(async move {
-        while let Ok((stream, _)) = listener.accept().await {
-            tokio::spawn(replay_status(stream, sender.clone()));
-        }
-    });
-
-    old.assert_refused(member.command());
-    assert_eq!(Vec::from_iter(paths.try_iter()), ["/etcdserverpb.Maintenance/Status"]);
-}
-
-/// Answers each call with the old member's status, and reports the path of the call.
-async fn replay_status(stream: TcpStream, paths: mpsc::Sender<String>) {
-    let mut connection = h2::server::handshake(stream).await.unwrap();
-    while let Some(Ok((request, mut respond))) = connection.accept().await {
-        paths.send(request.uri().path().to_owned()).unwrap();
-
-        let head = Response::builder().header("content-type", "application/grpc");
-        let status = fs::read(Path::new(FIXTURES).join("status.grpc")).unwrap();
-        let mut trailers = HeaderMap::new();
-        trailers.insert("grpc-status", 0.into());
-
-        let mut body = respond.send_response(head.body(()).unwrap(), false).unwrap();
-        body.send_data(status.into(), false).unwrap();
-        body.send_trailers(trailers).unwrap();
-    }
 }
 
 /// A writable copy of the fixtures.

@@ -41,8 +41,6 @@ enum Caller {
     OtherHistory,
     /// A member whose cluster lists the receiver, but has another id.
     OtherClusterId,
-    /// A member of quorate 0.3 that otherwise equals [`Self::OtherHistory`].
-    EarlierRelease,
 }
 
 /// The event between the receiver's founding and the call.
@@ -71,7 +69,7 @@ enum Effect {
     Contradiction,
 }
 
-const CASES: [(Caller, After, Effect); 14] = [
+const CASES: [(Caller, After, Effect); 13] = [
     // These are the first bytes of HTTP/2 and of a TLS handshake.
     (Caller::Bytes(b"PRI"), After::Nothing, Effect::None),
     (Caller::Bytes(b"\x16\x03\x01"), After::Nothing, Effect::None),
@@ -82,7 +80,6 @@ const CASES: [(Caller, After, Effect); 14] = [
     (Caller::EtcdOfThisCluster, After::Import(NodeId::new(3)), Effect::Contradiction),
     (Caller::OtherHistory, After::Nothing, Effect::Contradiction),
     (Caller::OtherClusterId, After::Nothing, Effect::Contradiction),
-    (Caller::EarlierRelease, After::Nothing, Effect::None),
     // A caller with the same history could mean that the receiver runs from an old copy. No quorum
     // confirms that here, so the receiver keeps serving.
     (Caller::SameHistory, After::Nothing, Effect::None),
@@ -336,7 +333,6 @@ impl Host {
             Caller::Bytes(bytes) => return self.send_bytes(bytes).await,
             Caller::EtcdOfThisCluster => return self.call_as_etcd(cluster).await,
             Caller::EtcdOfAnotherCluster => return self.call_as_etcd(!cluster).await,
-            Caller::EarlierRelease => return self.call_as_earlier_release(cluster, !history).await,
             Caller::SameHistory => self.call_as_member(cluster, history).await,
             Caller::OtherHistory => self.call_as_member(cluster, !history).await,
             Caller::OtherClusterId => self.call_as_member(!cluster, !history).await,
@@ -370,20 +366,6 @@ impl Host {
         // The call fails if it lacks a certificate, or if the member stops before it responds.
         if let Ok(channel) = self.connect().await {
             channel.oneshot(request).await.ok();
-        }
-    }
-
-    async fn call_as_earlier_release(&self, cluster: u64, history: u64) {
-        let request = http::Request::post("/quorate.peer.v1.Raft/AppendEntries");
-        let mut request = request.body(tonic::body::Body::empty()).unwrap();
-        *request.headers_mut() = self.introduce((), cluster, history).into_parts().0.into_headers();
-
-        // Without a certificate, the call does not reach the gate.
-        let Ok(channel) = self.connect().await else { return };
-        let response = channel.oneshot(request).await;
-        if self.own_tls.is_some() == self.caller_tls.is_some() {
-            let refusal = Status::from_header_map(response.unwrap().headers()).unwrap();
-            assert!(refusal.message().contains("quorate 0.3 or earlier"), "{refusal}");
         }
     }
 

@@ -10,13 +10,11 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use quorate_backup::EARLIER_RELEASE_ADVICE;
 use quorate_client::message::Member;
 use quorate_client::{
     Client, Code, Endpoint, Error, ErrorKind, MemberListOptions, Options, Tls, TlsConfig,
 };
 use quorate_net::{Url, is_tls_url};
-use quorate_node::internal::EARLIER_RELEASE;
 use quorate_server::{Password, ServerConfig};
 use tokio::time::sleep;
 
@@ -244,12 +242,6 @@ impl Newcomer<'_> {
                 "{url} runs etcd, which cannot form a cluster with quorate; see \
                  docs/operating/from-etcd.md"
             )));
-        }
-
-        // Such a cluster would keep a member with which it cannot communicate.
-        if ["0.2.", "0.3."].iter().any(|release| status.quorate_version.starts_with(release)) {
-            let text = format!("{url} runs {EARLIER_RELEASE}. {EARLIER_RELEASE_ADVICE}");
-            return Err(Obstacle::Conflict(text));
         }
 
         let list = client.member_list(MemberListOptions::new()).await?;
