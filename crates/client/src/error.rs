@@ -78,14 +78,14 @@ pub enum Error {
     /// A lease, a lock or a leadership is lost.
     #[error(transparent)]
     Lost(#[from] Loss),
-    /// A key without a lease is in the queue of a lock or an election. It would hold that forever.
+    /// An ordinary key is in the queue of a lock or an election. No contender would release it.
     #[error(
-        "the key '{}' blocks the lock or election, because it is below that name and has no \
-         lease; choose a name that is not a prefix of your keys, or delete that key",
+        "the key '{}' blocks the lock or election, because it is below that name and belongs to no \
+         contender; choose a name that is not a prefix of your keys, or delete that key",
         .key.escape_ascii()
     )]
     Blocked {
-        /// The key without a lease.
+        /// The ordinary key.
         key: Bytes,
     },
 }

@@ -5,6 +5,7 @@ use std::future::pending;
 
 use bytes::Bytes;
 
+use super::lock::Contenders;
 use super::{Lock, LockGuard};
 use crate::message::{EventType, KeyValue};
 use crate::{Client, Error, Loss, Operation, PutOptions, RangeOptions, Txn, Watch, WatchOptions};
@@ -31,7 +32,9 @@ pub struct Election {
 impl Election {
     /// Returns the election that consists of all keys below `name/`.
     pub fn new(client: &Client, name: impl AsRef<[u8]>) -> Self {
-        Self { lock: Lock::new(client, name) }
+        let mut lock = Lock::new(client, name);
+        lock.contenders = Contenders::Claims;
+        Self { lock }
     }
 
     /// Sets the time after which an unreachable leader is replaced. The default is
@@ -41,7 +44,8 @@ impl Election {
         Self { lock: self.lock.ttl(seconds) }
     }
 
-    /// Treats a key without a lease as a candidate, as [`Lock::accept_any_key`] describes.
+    /// Treats any key below the name as a candidate, as etcd's clients do. By default, a key that
+    /// does not end with the id of its own lease causes [`Error::Blocked`].
     #[must_use]
     pub fn accept_any_key(self) -> Self {
         Self { lock: self.lock.accept_any_key() }
@@ -156,7 +160,7 @@ impl Observer {
     /// # Errors
     ///
     /// See [`Error`]. The read after a compaction or a denial can fail, and the next call retries.
-    /// [`Error::Blocked`] if the oldest key has no lease. The next call then waits for a change.
+    /// [`Error::Blocked`] if the oldest key is no candidate's. The next call then waits for a change.
     pub async fn next(&mut self) -> Result<Option<KeyValue>, Error> {
         loop {
             let leader = self.candidates.values().min_by_key(|pair| pair.create_revision);

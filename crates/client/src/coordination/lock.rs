@@ -44,7 +44,17 @@ pub struct Lock {
     pub(super) prefix: Bytes,
     ttl: i64,
     value: Bytes,
-    accepts_any_key: bool,
+    pub(super) contenders: Contenders,
+}
+
+/// The keys below a name that count as contenders. Any other key causes [`Error::Blocked`].
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Contenders {
+    AnyKey,
+    /// Other recipes for locks name their keys freely.
+    LeasedKeys,
+    /// An election publishes the value of its oldest key, which must be a candidate's.
+    Claims,
 }
 
 impl Lock {
@@ -59,7 +69,7 @@ impl Lock {
             prefix,
             ttl: Self::TTL_DEFAULT,
             value: Bytes::new(),
-            accepts_any_key: false,
+            contenders: Contenders::LeasedKeys,
         }
     }
 
@@ -81,7 +91,7 @@ impl Lock {
     /// causes [`Error::Blocked`], because it is usually data that would hold the lock forever.
     #[must_use]
     pub fn accept_any_key(mut self) -> Self {
-        self.accepts_any_key = true;
+        self.contenders = Contenders::AnyKey;
         self
     }
 
@@ -152,14 +162,16 @@ impl Lock {
         Ok(holder)
     }
 
-    /// Fails if a key below the lock's name cannot be a contender's, because it never expires.
+    /// Fails if a key below the lock's name cannot be a contender's.
     pub(super) fn check_contender(&self, pair: Option<&KeyValue>) -> Result<(), Error> {
-        match pair {
-            Some(pair) if pair.lease == 0 && !self.accepts_any_key => {
-                Err(Error::Blocked { key: pair.key.clone() })
-            }
-            Some(_) | None => Ok(()),
-        }
+        let Some(pair) = pair else { return Ok(()) };
+
+        let is_contender = match self.contenders {
+            Contenders::AnyKey => true,
+            Contenders::LeasedKeys => pair.lease != 0,
+            Contenders::Claims => is_claim(pair),
+        };
+        if is_contender { Ok(()) } else { Err(Error::Blocked { key: pair.key.clone() }) }
     }
 
     /// Creates a key. Returns its guard, which may not hold the lock yet, and its predecessor.
@@ -321,6 +333,18 @@ async fn deleted(client: Client, key: Bytes, create_revision: i64) -> Result<(),
     Ok(())
 }
 
+/// Returns whether a key ends with the id of its lease, as the key of each contender does.
+fn is_claim(pair: &KeyValue) -> bool {
+    let segment = pair.key.rsplit(|byte| *byte == b'/').next().unwrap_or_default();
+    let Ok(segment) = str::from_utf8(segment) else { return false };
+
+    // Most of etcd's clients write the id in hexadecimal, but that of Node.js in decimal. Some
+    // write it with a sign, and others without one.
+    let ids = [i128::from(pair.lease), i128::from(pair.lease.cast_unsigned())];
+    let is_id = |radix| i128::from_str_radix(segment, radix).is_ok_and(|id| ids.contains(&id));
+    pair.lease != 0 && (is_id(16) || is_id(10))
+}
+
 /// Selects the oldest or the newest key. It includes the value, because etcd omits the lease too if
 /// it is asked for keys only.
 fn first_by_creation(order: SortOrder) -> RangeOptions {
@@ -332,4 +356,38 @@ fn pair_at(response: &TxnResponse, position: usize) -> Option<KeyValue> {
     let result = response.responses.get(position)?.response.as_ref()?;
     let response_op::Response::ResponseRange(range) = result else { return None };
     range.kvs.first().cloned()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn pair(key: &'static [u8], lease: i64) -> KeyValue {
+        KeyValue { key: Bytes::from_static(key), lease, ..KeyValue::default() }
+    }
+
+    #[test]
+    fn a_claim_ends_with_its_own_lease_in_any_spelling() {
+        for claim in [
+            pair(b"l/1a", 26),
+            pair(b"l/000000000000001A", 26),
+            pair(b"l/26", 26),
+            pair(b"l/nested/1a", 26),
+            pair(b"l/-1", -1),
+            pair(b"l/ffffffffffffffff", -1),
+        ] {
+            assert!(is_claim(&claim), "{claim:?}");
+        }
+
+        for other in [
+            pair(b"l/host", 26),
+            pair(b"l/1b", 26),
+            pair(b"l/x1a", 26),
+            pair(b"l/1a/", 26),
+            pair(b"l/\xff", 26),
+            pair(b"l/0", 0),
+        ] {
+            assert!(!is_claim(&other), "{other:?}");
+        }
+    }
 }

@@ -124,3 +124,20 @@ async fn a_holder_and_an_observer_notice_that_the_data_was_replaced() {
     assert_eq!(in_time(observer.next()).await, Ok(None));
     assert_eq!(in_time(leadership.guard().lost()).await, Loss::KeyDeleted);
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_registration_is_no_leader() {
+    let cluster = Cluster::start(1).await;
+    let client = &cluster.client(0);
+    let lease = client.lease_grant(3600).await.unwrap().id;
+    client.put("web/host-1", "address", PutOptions::new().lease(lease)).await.unwrap();
+
+    let election = Election::new(client, "web");
+    let blocked = Error::Blocked { key: "web/host-1".into() };
+    assert_eq!(election.leader().await.unwrap_err(), blocked);
+    assert_eq!(election.observe().await.unwrap().next().await.unwrap_err(), blocked);
+    assert_eq!(in_time(election.campaign("me")).await.unwrap_err(), blocked);
+
+    let leader = election.accept_any_key().leader().await.unwrap();
+    assert_eq!(leader.unwrap().value, "address");
+}
