@@ -44,17 +44,7 @@ pub struct Lock {
     pub(super) prefix: Bytes,
     ttl: i64,
     value: Bytes,
-    pub(super) contenders: Contenders,
-}
-
-/// The keys below a name that count as contenders. Any other key causes [`Error::Blocked`].
-#[derive(Clone, Copy, Debug)]
-pub(super) enum Contenders {
-    AnyKey,
-    /// Other recipes for locks name their keys freely.
-    LeasedKeys,
-    /// An election publishes the value of its oldest key, which must be a candidate's.
-    Claims,
+    accepts_any_key: bool,
 }
 
 impl Lock {
@@ -69,7 +59,7 @@ impl Lock {
             prefix,
             ttl: Self::TTL_DEFAULT,
             value: Bytes::new(),
-            contenders: Contenders::LeasedKeys,
+            accepts_any_key: false,
         }
     }
 
@@ -87,11 +77,12 @@ impl Lock {
         self
     }
 
-    /// Treats a key without a lease as a contender, as etcd's clients do. By default, such a key
-    /// causes [`Error::Blocked`], because it is usually data that would hold the lock forever.
+    /// Treats any key below the name as a contender, as etcd's clients do. By default, a key that
+    /// does not end with the id of its own lease causes [`Error::Blocked`], because it is usually
+    /// data that would hold the lock forever.
     #[must_use]
     pub fn accept_any_key(mut self) -> Self {
-        self.contenders = Contenders::AnyKey;
+        self.accepts_any_key = true;
         self
     }
 
@@ -100,7 +91,7 @@ impl Lock {
     /// # Errors
     ///
     /// See [`Error`]. [`Error::Lost`] if the lease or the key is lost during the wait, and
-    /// [`Error::Blocked`] if the wait is for a key without a lease.
+    /// [`Error::Blocked`] if the wait is for a key that is no contender's.
     pub async fn acquire(&self) -> Result<LockGuard, Error> {
         Ok(self.acquire_until(pending()).await?.expect("the wait has no limit"))
     }
@@ -153,7 +144,7 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// See [`Error`]. [`Error::Blocked`] if the oldest key has no lease.
+    /// See [`Error`]. [`Error::Blocked`] if the oldest key is no contender's.
     pub async fn holder(&self) -> Result<Option<KeyValue>, Error> {
         let oldest = first_by_creation(SortOrder::Ascending);
         let holder = self.client.get(self.prefix.clone(), oldest).await?.kvs.pop();
@@ -164,14 +155,12 @@ impl Lock {
 
     /// Fails if a key below the lock's name cannot be a contender's.
     pub(super) fn check_contender(&self, pair: Option<&KeyValue>) -> Result<(), Error> {
-        let Some(pair) = pair else { return Ok(()) };
-
-        let is_contender = match self.contenders {
-            Contenders::AnyKey => true,
-            Contenders::LeasedKeys => pair.lease != 0,
-            Contenders::Claims => is_claim(pair),
-        };
-        if is_contender { Ok(()) } else { Err(Error::Blocked { key: pair.key.clone() }) }
+        match pair {
+            Some(pair) if !self.accepts_any_key && !is_claim(pair) => {
+                Err(Error::Blocked { key: pair.key.clone() })
+            }
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Creates a key. Returns its guard, which may not hold the lock yet, and its predecessor.
