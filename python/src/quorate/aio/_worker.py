@@ -9,6 +9,7 @@ import asyncio
 import contextlib
 import functools
 import inspect
+import math
 
 from .._queue.handlers import Attempt, Handler, Owner, check_callable, reject_generator
 from .._queue.options import Options
@@ -119,6 +120,9 @@ class TaskWorker[V](Worker[V]):
         while self._running:
             with contextlib.suppress(asyncio.CancelledError):
                 await self._supervise()
+
+        # `close` waits only for the cleanups that exist now, but one step can lead to another.
+        self._runtime.clean_up(lambda: self._end.wait(self._has_ended, math.inf))
         raise asyncio.CancelledError
 
     def _is_supervision_over(self) -> bool:
