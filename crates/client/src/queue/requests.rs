@@ -150,7 +150,10 @@ impl Run<'_> {
 
         loop {
             let error = match write.send(Duration::ZERO, call).await {
-                Ok(response) => return self.receive(response.messages, retries.begun),
+                Ok(response) => {
+                    self.warn_of_ended(&response.unknown);
+                    return self.receive(response.messages, retries.begun);
+                }
                 Err(error) if error.is_outcome_unknown() => error,
                 Err(_) => break,
             };
@@ -180,10 +183,25 @@ impl Run<'_> {
     where
         F: Future<Output = Result<Vec<u64>, Error>>,
     {
-        while let Err(error) = send().await {
+        loop {
+            let error = match send().await {
+                // An earlier call may have ended the deliveries.
+                Ok(_) if retries.has_failed => return,
+                Ok(unknown) => return self.warn_of_ended(&unknown),
+                Err(error) => error,
+            };
+
             if !self.retry_report(deliveries, &error, &mut retries).await {
                 return;
             }
+        }
+    }
+
+    /// Logs the jobs whose reports had no effect.
+    fn warn_of_ended(&self, unknown: &[u64]) {
+        let topic = &self.worker.topic;
+        for id in self.keeper.ids(unknown) {
+            tracing::warn!("the delivery of job {id} of '{topic}' had already ended");
         }
     }
 
@@ -223,19 +241,19 @@ struct Retries<'a> {
     keeper: &'a Keeper,
     /// The time of the first attempt.
     begun: Instant,
-    has_warned: bool,
+    has_failed: bool,
 }
 
 impl<'a> Retries<'a> {
     fn new(keeper: &'a Keeper) -> Self {
-        Self { keeper, begun: Instant::now(), has_warned: false }
+        Self { keeper, begun: Instant::now(), has_failed: false }
     }
 
     /// Waits for the next call. It logs only the first failure.
     async fn pause(&mut self, error: &Error, action: String) {
-        if !self.has_warned {
+        if !self.has_failed {
             tracing::warn!(%error, "cannot {action}; retrying");
-            self.has_warned = true;
+            self.has_failed = true;
         }
 
         // A worker that waits for the cluster is not blocked, so its extensions must continue.

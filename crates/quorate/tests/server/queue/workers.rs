@@ -443,6 +443,24 @@ async fn the_log_names_the_worker_and_each_long_job_once() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_log_names_a_job_whose_delivery_had_already_ended() {
+    let cluster = Cluster::start(1).await;
+    let client = fill(&cluster, &["succeeds", "fails", "stays"]).await;
+
+    let purge_itself = |job: Job| async move {
+        if job.body() != "stays" {
+            job.client().purge("t", PurgeOptions::all().ids([job.message().id])).await?;
+        }
+        if job.body() == "fails" { Err(JobError::from("it fails")) } else { Ok(()) }
+    };
+    Worker::new(&client, "t").until_empty().run(purge_itself).await.unwrap();
+
+    let log = logs::text();
+    let is_named = |id| log.contains(&format!("job {id} of 't' had already ended"));
+    assert_eq!([1, 2, 3].map(is_named), [true, true, false], "{log}");
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_failing_job_backs_off_and_becomes_dead() {
     let cluster = Cluster::start(1).await;
     let client = fill(&cluster, &["bad"]).await;
