@@ -21,8 +21,13 @@ const EXTENSIONS_PER_PERIOD: u32 = 3;
 /// A loop that runs a handler for each message of a topic.
 ///
 /// The worker extends a delivery while its handler runs. It acknowledges a success, and nacks a
-/// failure with a growing delay. It survives outages. Through `tracing`, it logs its start, its
-/// failures, and each job that has run for a minute.
+/// failure with a growing delay. Through `tracing`, it logs its start, its failures, and each job
+/// that has run for a minute.
+///
+/// In an outage, it repeats each request until the cluster answers. A take keeps its
+/// [sequence number](crate#retries), so the worker receives any jobs that an unanswered attempt
+/// has taken. If an answer is late, the worker extends those jobs before it begins them, and drops
+/// the ones that it has lost.
 ///
 /// Its jobs share their requests. One take serves all free slots, and one request acknowledges all
 /// jobs that have succeeded since the last one. While messages wait, those two are a single write.
@@ -158,6 +163,10 @@ impl Worker {
 
     /// Runs jobs until `stop` completes. It then finishes the running jobs, and releases any that
     /// it has not begun.
+    ///
+    /// An outage does not prevent the end. After the stop, the worker repeats the report of a job
+    /// only until [`Self::ack_within`] has passed since its first attempt, and gives up a take once
+    /// a call has failed.
     ///
     /// Dropping the future cancels the handlers, and counts as a crash: each message returns to the
     /// topic after [`Self::ack_within`], and has used up a delivery.

@@ -42,6 +42,8 @@ program runs, up to --job-timeout. Exit status 0 acknowledges the message, and 6
 once. Any other nacks it with a delay. A failed message keeps the last line of standard error.
 After SIGTERM or Ctrl-C, the running programs finish. A second signal kills them, and returns their
 jobs without a failure. In a topic with --max-deliveries 1, those jobs are dead instead.
+In an outage, the worker repeats its requests until the cluster answers. After the first signal, it
+repeats the result of a job only for the time of --ack-within.
 
 Exit status: 0 on success, 3 if the topic has no waiting message, and 1 after an error.
 With --exec: 0 even if jobs have failed, 126 or 127 if the program cannot start, 128+N after a
