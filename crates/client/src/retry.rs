@@ -157,7 +157,7 @@ struct RetryState<'a> {
     deadline: Instant,
     /// The time for which a member may delay its response to a long poll.
     hold: Duration,
-    /// The longest time for one step of an attempt, if the request must leave a silent member early.
+    /// The limit of each step of an attempt, if the request must leave a silent member early.
     attempt_timeout: Option<Duration>,
     /// The sequence number of a write in a session.
     ticket: Option<Ticket>,
@@ -212,7 +212,7 @@ impl Pool {
     }
 
     /// Sends a write that may be applied any number of times. It needs no session, and is retried
-    /// like a read. An endpoint that is silent for `attempt_timeout` loses the rest of its share.
+    /// like a read. An endpoint that is silent for `attempt_timeout` is left at once.
     pub(crate) async fn write_idempotent<T, C: Call<T>>(
         &self,
         attempt_timeout: Option<Duration>,

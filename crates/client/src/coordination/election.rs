@@ -157,7 +157,7 @@ impl Observer {
     /// # Errors
     ///
     /// See [`Error`]. The read after a compaction or a denial can fail, and the next call retries.
-    /// [`Error::Blocked`] if the oldest key is no candidate's. The next call then waits for a change.
+    /// [`Error::Blocked`] if the oldest key is no candidate's. The next call waits for a change.
     pub async fn next(&mut self) -> Result<Option<KeyValue>, Error> {
         loop {
             let leader = self.candidates.values().min_by_key(|pair| pair.create_revision);

@@ -96,7 +96,7 @@ impl Run<'_> {
         }
     }
 
-    /// Extends the deliveries of jobs that have not begun, and drops those that the worker has lost.
+    /// Extends the deliveries of jobs that have not begun, and drops those that are lost.
     async fn confirm(&self, request: ExtendRequest) -> Event {
         let Worker { client, topic, .. } = self.worker;
         let mut retries = Retries::new(&self.keeper);

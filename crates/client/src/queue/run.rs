@@ -93,7 +93,9 @@ impl<'a> Run<'a> {
                     let step = self.slots.lock().next_step();
                     match step {
                         Some(Step::Run(messages)) => {
-                            jobs.extend(messages.into_iter().map(|job| self.process(&handler, job)));
+                            for message in messages {
+                                jobs.push(self.process(&handler, message));
+                            }
                         }
                         Some(Step::Send(request)) => requests.push(self.send(request)),
                         Some(Step::End) => break,

@@ -14,7 +14,6 @@ use std::path::PathBuf;
 
 use quorate_client::TxnFailure;
 
-use super::failure::Failure;
 use crate::output::note;
 
 /// The variable with the path of the file.
@@ -88,16 +87,16 @@ impl Reporter {
         start.is_some_and(|start| (start..arguments.len()).any(begins_ack))
     }
 
-    /// Reports a transaction that is about to be sent. This report remains if the process is killed.
+    /// Reports a transaction that is about to be sent. The report remains if the process is killed.
     ///
-    /// Fails if the worker could not learn of a rejection, because it would then acknowledge the job.
-    pub(super) fn announce(&self) -> Result<(), Failure> {
+    /// Fails if the worker could not learn of a rejection, because it would acknowledge the job.
+    pub(super) fn announce(&self) -> Result<(), String> {
         self.write(Some(&TxnFailure::pending())).map_err(|error| {
-            Failure::new(format!(
-                "cannot report to the worker through {}: {error}; the transaction was not sent. \
-                 Run it as the worker's user, where it can write the file in {FILE_VARIABLE}",
+            format!(
+                "cannot report to the worker through {}: {error}; the transaction was not sent, so \
+                 run it as the worker's user, where it can write the file in {FILE_VARIABLE}",
                 self.path.display()
-            ))
+            )
         })
     }
 

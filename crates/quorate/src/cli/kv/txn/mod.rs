@@ -150,7 +150,7 @@ impl Txn {
 async fn transact(session: &Session, txn: QueueTxn) -> Result<bool, Failure> {
     let reporter = Reporter::for_txn();
     if let Some(reporter) = &reporter {
-        reporter.announce()?;
+        reporter.announce().map_err(Failure::new)?;
     }
 
     let result = session.client.transact(txn).await;
