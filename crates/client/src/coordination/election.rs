@@ -5,6 +5,7 @@ use std::future::pending;
 
 use bytes::Bytes;
 
+use super::lock::Contenders;
 use super::{Lock, LockGuard};
 use crate::message::{EventType, KeyValue};
 use crate::{Client, Error, Loss, Operation, PutOptions, RangeOptions, Txn, Watch, WatchOptions};
@@ -31,7 +32,9 @@ pub struct Election {
 impl Election {
     /// Returns the election that consists of all keys below `name/`.
     pub fn new(client: &Client, name: impl AsRef<[u8]>) -> Self {
-        Self { lock: Lock::new(client, name) }
+        let mut lock = Lock::new(client, name);
+        lock.contenders = Contenders::Claims;
+        Self { lock }
     }
 
     /// Sets the time after which an unreachable leader is replaced. The default is

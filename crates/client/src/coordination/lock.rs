@@ -44,7 +44,17 @@ pub struct Lock {
     pub(super) prefix: Bytes,
     ttl: i64,
     value: Bytes,
-    accepts_any_key: bool,
+    pub(super) contenders: Contenders,
+}
+
+/// The keys below a name that count as contenders. Any other key causes [`Error::Blocked`].
+#[derive(Clone, Copy, Debug)]
+pub(super) enum Contenders {
+    AnyKey,
+    /// Other recipes for locks name their keys freely.
+    LeasedKeys,
+    /// An election publishes the value of its oldest key, which must be a candidate's.
+    Claims,
 }
 
 impl Lock {
@@ -59,7 +69,7 @@ impl Lock {
             prefix,
             ttl: Self::TTL_DEFAULT,
             value: Bytes::new(),
-            accepts_any_key: false,
+            contenders: Contenders::LeasedKeys,
         }
     }
 
@@ -77,12 +87,11 @@ impl Lock {
         self
     }
 
-    /// Treats any key below the name as a contender, as etcd's clients do. By default, a key that
-    /// does not end with the id of its own lease causes [`Error::Blocked`], because it is usually
-    /// data that would hold the lock forever.
+    /// Treats a key without a lease as a contender, as etcd's clients do. By default, such a key
+    /// causes [`Error::Blocked`], because it is usually data that would hold the lock forever.
     #[must_use]
     pub fn accept_any_key(mut self) -> Self {
-        self.accepts_any_key = true;
+        self.contenders = Contenders::AnyKey;
         self
     }
 
@@ -91,7 +100,7 @@ impl Lock {
     /// # Errors
     ///
     /// See [`Error`]. [`Error::Lost`] if the lease or the key is lost during the wait, and
-    /// [`Error::Blocked`] if the wait is for a key that is no contender's.
+    /// [`Error::Blocked`] if the wait is for a key without a lease.
     pub async fn acquire(&self) -> Result<LockGuard, Error> {
         Ok(self.acquire_until(pending()).await?.expect("the wait has no limit"))
     }
@@ -144,7 +153,7 @@ impl Lock {
     ///
     /// # Errors
     ///
-    /// See [`Error`]. [`Error::Blocked`] if the oldest key is no contender's.
+    /// See [`Error`]. [`Error::Blocked`] if the oldest key has no lease.
     pub async fn holder(&self) -> Result<Option<KeyValue>, Error> {
         let oldest = first_by_creation(SortOrder::Ascending);
         let holder = self.client.get(self.prefix.clone(), oldest).await?.kvs.pop();
@@ -155,12 +164,14 @@ impl Lock {
 
     /// Fails if a key below the lock's name cannot be a contender's.
     pub(super) fn check_contender(&self, pair: Option<&KeyValue>) -> Result<(), Error> {
-        match pair {
-            Some(pair) if !self.accepts_any_key && !is_claim(pair) => {
-                Err(Error::Blocked { key: pair.key.clone() })
-            }
-            Some(_) | None => Ok(()),
-        }
+        let Some(pair) = pair else { return Ok(()) };
+
+        let is_contender = match self.contenders {
+            Contenders::AnyKey => true,
+            Contenders::LeasedKeys => pair.lease != 0,
+            Contenders::Claims => is_claim(pair),
+        };
+        if is_contender { Ok(()) } else { Err(Error::Blocked { key: pair.key.clone() }) }
     }
 
     /// Creates a key. Returns its guard, which may not hold the lock yet, and its predecessor.

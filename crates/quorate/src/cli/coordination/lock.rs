@@ -145,8 +145,8 @@ impl Lock {
         std::future::pending().await
     }
 
-    /// Describes the oldest key below the lock's name, unless that is a claim of this lock. A lock
-    /// waits for the claims of nested names, and under the name `etcdctl` for any key.
+    /// Describes the oldest key below the lock's name, unless that is a claim of this lock. As in
+    /// etcd, a lock waits for every older key there that has a lease.
     async fn describe_foreign_key(&self, session: &Session) -> Option<String> {
         let prefix = format!("{}/", self.name);
         let by_age = RangeOptions::new().sort(SortBy::Create, SortOrder::Ascending);

@@ -126,7 +126,7 @@ async fn a_holder_and_an_observer_notice_that_the_data_was_replaced() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_registration_is_no_leader_and_no_holder() {
+async fn a_registration_is_no_leader() {
     let cluster = Cluster::start(1).await;
     let client = &cluster.client(0);
     let lease = client.lease_grant(3600).await.unwrap().id;
@@ -137,7 +137,6 @@ async fn a_registration_is_no_leader_and_no_holder() {
     assert_eq!(election.leader().await.unwrap_err(), blocked);
     assert_eq!(election.observe().await.unwrap().next().await.unwrap_err(), blocked);
     assert_eq!(in_time(election.campaign("me")).await.unwrap_err(), blocked);
-    assert_eq!(in_time(Lock::new(client, "web").acquire()).await.unwrap_err(), blocked);
 
     let leader = election.accept_any_key().leader().await.unwrap();
     assert_eq!(leader.unwrap().value, "address");
