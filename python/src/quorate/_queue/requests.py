@@ -188,7 +188,7 @@ class Requests:
             try:
                 await self._extend(list(batch), is_exclusive=False)
             except QuorateError as error:
-                LOG.warning("cannot extend %s: %s", _name(list(batch)), error)
+                LOG.warning("cannot extend %s; retrying: %s", _name(list(batch)), error)
 
     async def confirm(self, jobs: Jobs, is_exclusive: bool) -> Jobs:
         """Extends jobs that have not begun, and returns those that the worker has lost.
