@@ -141,7 +141,7 @@ def _find_in(wheel: importlib.metadata.Distribution) -> Path | None:
     recorded = [str(file) for file in wheel.files or [] if file.match("bin/quorate")]
     for file in ["bin/quorate", *recorded]:
         path = Path(str(wheel.locate_file(file)))
-        if recorded and path.is_file():
+        if path.is_file():
             return path.resolve()
     return None
 
