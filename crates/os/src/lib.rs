@@ -83,6 +83,15 @@ pub fn raise_open_files_limit() -> io::Result<()> {
     Ok(setrlimit(Resource::Nofile, Rlimit { current, ..limit })?)
 }
 
+/// Returns the group of a process. Returns `None` if the process is gone, or if its group is
+/// outside this PID namespace.
+#[expect(unsafe_code, reason = "rustix's call has undefined behaviour for such a group")]
+pub fn process_group(process: Pid) -> Option<Pid> {
+    // SAFETY: The call only reads a number.
+    let group = unsafe { libc::getpgid(process.as_raw_pid()) };
+    Pid::from_raw(group.max(0))
+}
+
 /// Returns true if a process group is in the foreground of this process's terminal.
 pub fn is_in_foreground(group: Pid) -> bool {
     File::open("/dev/tty").is_ok_and(|terminal| tcgetpgrp(terminal) == Ok(group))

@@ -7,7 +7,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use quorate_os::Descendants;
-use rustix::process::{Pid, Signal, WaitOptions, getpgid, getpgrp, kill_process, wait};
+use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, wait};
 use tokio::signal::unix;
 use tokio::time::{sleep, timeout};
 
@@ -34,8 +34,8 @@ pub(super) struct ProcessTree {
     /// The process of the command itself, or of its launcher.
     root: Pid,
     root_kind: Root,
-    /// The process group in which the command has started.
-    group: Pid,
+    /// The process group in which the command has started, if this process can see it.
+    group: Option<Pid>,
     /// The exit code of the command, once it has ended.
     exit_code: Option<u8>,
     /// True if a signal ended the command, which then could not wait for its children.
@@ -66,7 +66,7 @@ impl ProcessTree {
         Ok(Self {
             root,
             root_kind,
-            group: getpgrp(),
+            group: quorate_os::process_group(getpid()),
             exit_code: None,
             was_killed: false,
             descendants,
@@ -159,10 +159,10 @@ impl ProcessTree {
 
         let group = self.group;
         let has_shortcut = [Signal::INT, Signal::QUIT].contains(&signal);
-        let is_from_terminal = has_shortcut && quorate_os::is_in_foreground(group);
+        let is_from_terminal = has_shortcut && group.is_some_and(quorate_os::is_in_foreground);
 
         if is_from_terminal {
-            self.signal_if(signal, |pid| getpgid(Some(*pid)) != Ok(group));
+            self.signal_if(signal, |pid| quorate_os::process_group(*pid) != group);
         } else {
             self.signal(signal);
         }
