@@ -129,8 +129,8 @@ def _load_json_message(data: bytes) -> Any:
     value = _load_json(data)
     if type(value) in (int, float) and repr(value).encode() != data.strip():
         raise ValueError(
-            f"it would become the number {value!r}, which is not its text; to receive lines of "
-            'text, pass codec="text"'
+            f"JSON would turn it into the number {value!r}, which is written differently; lines "
+            'of text need codec="text"'
         )
     return value
 

@@ -397,8 +397,9 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
         """Sets a key that lasts until its :class:`Registration` is closed, or the process ends.
 
         After a crash, the key expires within ``ttl`` seconds. Meanwhile, ``d[key] = value`` acts
-        like :meth:`Registration.set`. This dictionary's other writes to the key need ``keep_ttl``,
-        and raise :class:`ValueError` without it, because the key would outlast the registration.
+        like :meth:`Registration.set`, and a deleted key returns. If another method of this
+        dictionary would remove the key's expiry, it raises :class:`ValueError`. A write through
+        another dictionary makes the key permanent.
 
         The user must be allowed to read the key, because the registration checks it regularly.
         """

@@ -343,7 +343,7 @@ class Store[V]:
         if self._registration_of(key) is not None:
             raise ValueError(
                 f"{key!r} is registered, and this write would make it outlast its registration; "
-                "use the Registration's set, or pass keep_ttl=True"
+                "use the Registration's set, or transact(set=..., keep_ttl=True)"
             )
 
     def _encode_pair(self, pair: Any) -> tuple[str, bytes]:

@@ -53,8 +53,8 @@ async def read_holder(
     # An election would publish that key's value as the leader's.
     if contest.is_election and not _is_claim(key, answer.body["lease"]):
         text = (
-            f"the key {key!r} blocks the election, although it is no candidate's, which would end "
-            "with the id of its lease; choose a name that is not a prefix of your keys"
+            f"the key {key!r} blocks the election, because it lies below its name but is not a "
+            "candidate; choose a name that is not a prefix of your keys"
         )
         raise LockBlocked(text, key=key)
     return holder
