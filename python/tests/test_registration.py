@@ -6,6 +6,7 @@ import pytest
 from members import TIMEOUT, wait_for
 
 from quorate import DistDict, Lock, Refused, _registration
+from quorate._runtime.blocking import run
 
 HOUR = 3600
 
@@ -158,3 +159,23 @@ def test_objects_with_threads_or_tasks_refuse_to_be_pickled(package, services, m
         with pytest.raises(TypeError, match=f"this {type(each).__name__} belongs to its process"):
             pickle.dumps(each)
     package.call(getattr(lease, "close", lease.revoke))
+
+
+def test_a_key_returns_with_the_newest_of_two_overlapping_updates(d, monkeypatch):
+    monkeypatch.setattr(_registration, "_INTERVAL", 1)
+    write = _registration.RegistrationCore._write
+
+    with d.register("a", "first", ttl=HOUR) as registration:
+
+        async def write_and_be_overtaken(*arguments):
+            monkeypatch.setattr(_registration.RegistrationCore, "_write", write)
+            answer = await write(*arguments)
+            registration.set("newer")
+            return answer
+
+        monkeypatch.setattr(_registration.RegistrationCore, "_write", write_and_be_overtaken)
+        registration.set("older")
+
+        assert d.pop("a") == "newer"
+        run(registration._core._restore())
+        assert d["a"] == "newer"

@@ -72,6 +72,7 @@ class _Value:
     """The bytes of one write. Each write has its own instance, even if the bytes are equal."""
 
     data: bytes
+    revision: int
 
 
 class RegistrationCore:
@@ -105,7 +106,7 @@ class RegistrationCore:
     async def begin(self, value: object) -> RegistrationCore:
         """Puts the key, and starts to keep it."""
         data = self._codec.write(value)
-        self._value = _Value(data)
+        self._value = _Value(data, 0)
         try:
             while not await self._outage.retry(lambda: self._put(data, {}), Deadline(None)):
                 pass
@@ -130,12 +131,17 @@ class RegistrationCore:
 
         while not self._is_closed:
             if await self._put(data, {}):
-                return self.on_written(data)
+                return
         raise RuntimeError(f"{self._name} is closed, so nothing was written; register it again")
 
-    def on_written(self, data: bytes) -> None:
-        """Records the value with which the key must return."""
-        self._value = _Value(data)
+    def on_written(self, data: bytes, revision: int, earlier: _Value | None = None) -> None:
+        """Records the value with which the key must return, unless a newer one is known.
+
+        Concurrent responses arrive in any order, so the revision decides. But a value that was
+        known ``earlier`` than the request is older, even if a restore has lowered the revisions.
+        """
+        if self._value is earlier or self._value.revision < revision:
+            self._value = _Value(data, revision)
 
     async def close(self) -> None:
         # A forked child has a copy of this object, but the leases are its parent's.
@@ -219,10 +225,9 @@ class RegistrationCore:
         if found.body.get("lease") not in [each.id for each in self._leases]:
             return True
 
-        # Another process may have updated the key. Our own update during the read is newer.
+        # Another process may have updated the key.
         data = binascii.a2b_base64(found.body["value"])
-        if self._value is known:
-            self.on_written(data)
+        self.on_written(data, found.revision, known)
 
         if found.body["lease"] == lease.id:
             return True
@@ -231,6 +236,7 @@ class RegistrationCore:
     async def _put(self, data: bytes, condition: dict[str, str]) -> bool:
         """Puts the key. Returns ``False`` if the condition is false, or the lease has ended."""
         lease = await self._live_lease()
+        known = self._value
         answer = await self._write(data, {"lease": lease.id}, condition)
 
         if answer.status == 404:
@@ -239,6 +245,8 @@ class RegistrationCore:
         if answer.status == 412:
             return False
         _expect(answer)
+
+        self.on_written(data, answer.revision, known)
         return True
 
     async def _write(

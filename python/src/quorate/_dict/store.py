@@ -458,10 +458,11 @@ class Store[V]:
         if not answer.body["succeeded"]:
             return None
 
+        revision = int(answer.body["revision"])
         for key, value in txn.set.items():
             if registration := self._registration_of(key):
-                registration.on_written(self.codec.write(value))
-        return int(answer.body["revision"])
+                registration.on_written(self.codec.write(value), revision)
+        return revision
 
     async def _respell_values(self, txn: Transaction, body: dict[str, Any]) -> bool:
         """Gives the conditions on values the stored bytes, if those decode to the same values.

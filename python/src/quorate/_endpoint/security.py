@@ -72,7 +72,10 @@ class Tls:
 
     def _version(self) -> object:
         files = [os.stat(file) for file in self._files if file]
-        return [(file.st_ino, file.st_ctime_ns, file.st_size) for file in files]
+        stamps = [(file.st_ino, file.st_ctime_ns, file.st_size) for file in files]
+
+        # gevent may replace the class after a fork, and an earlier context then fails.
+        return ssl.SSLContext, stamps
 
     def _load(self) -> ssl.SSLContext:
         cacert, cert, key, crl = self._files

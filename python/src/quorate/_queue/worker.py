@@ -87,9 +87,10 @@ class Worker[V]:
                 extender.cancel()
                 self._interrupt()
 
-        if self._listener.is_process_ending():
-            # The last worker of this event loop will end the process. If this call ended first,
-            # its caller could cancel that worker's jobs.
+        # In a forked child, the code after this call belongs to the parent. And if the process is
+        # ending, the last worker of this event loop will end it. If this call ended first, its
+        # caller could cancel that worker's jobs.
+        if self.is_inherited() or self._listener.is_process_ending():
             await self._runtime.signal().wait(lambda: False, math.inf)
         if self._errors:
             raise self._errors[0]

@@ -2,6 +2,8 @@
 
 import contextlib
 import socket
+import threading
+from _socket import socket as SystemSocket
 
 from .. import _fork
 from . import Address, Request
@@ -47,6 +49,11 @@ class Connection:
     def __init__(self, opened: socket.socket) -> None:
         self._socket = opened
         self._is_broken = False
+        self._is_inherited = False
+        #: The class of all sockets at the time. gevent may replace it later, as under gunicorn.
+        self._kind = socket.socket
+        #: The only thread that may use the socket, because gevent binds it to that thread's loop.
+        self._thread = None if isinstance(opened, SystemSocket) else threading.get_native_id()
         _fork.follow(self)
 
     def after_fork(self) -> None:
@@ -54,7 +61,7 @@ class Connection:
 
         A busy connection is closed too, because a greenlet survives a fork, and would keep reading.
         """
-        self._is_broken = True
+        self._is_broken = self._is_inherited = True
         with contextlib.suppress(OSError):
             self._socket.close()
 
@@ -73,15 +80,25 @@ class Connection:
             self._is_broken = True
 
     async def receive(self) -> bytes:
-        return self._socket.recv(_READ_BYTES)
+        try:
+            return self._socket.recv(_READ_BYTES)
+        except ValueError:
+            # A greenlet that was reading a TLS socket gets this error, which no caller would retry.
+            if self._is_inherited:
+                raise OSError("the process was forked") from None
+            raise
 
     def is_usable(self) -> bool:
+        if self._kind is not socket.socket:
+            return False
+        if self._thread is not None and self._thread != threading.get_native_id():
+            return False
         return not self._is_broken and not is_readable(self._socket.fileno())
 
     def interrupt(self) -> None:
         # The method of a TLS socket would also discard the state that the reading thread uses.
         with contextlib.suppress(OSError):
-            socket.socket.shutdown(self._socket, socket.SHUT_RDWR)
+            self._kind.shutdown(self._socket, socket.SHUT_RDWR)
 
     def close(self) -> None:
         self._socket.close()

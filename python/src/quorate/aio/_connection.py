@@ -54,6 +54,8 @@ class Network:
                     sock=await _connect_socket(target),
                     ssl=context,
                     server_hostname=address.certified_name if context else None,
+                    # uvloop keeps a cancelled handshake in memory until this time has passed.
+                    ssl_handshake_timeout=max(seconds, 1.0) if context else None,
                 )
         except BaseException:
             connection.close()
