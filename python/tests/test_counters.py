@@ -67,7 +67,7 @@ def test_an_overflow_changes_nothing(d, limit, step):
     assert d["hits"] == str(limit)
 
 
-def test_only_a_new_key_gets_the_ttl(d):
+def test_only_a_key_without_an_expiry_gets_the_ttl(d):
     d.increment("new", ttl=HOUR)
     d.increment("new", ttl=10 * HOUR)
     d.increment("new")
@@ -75,7 +75,7 @@ def test_only_a_new_key_gets_the_ttl(d):
 
     d["old"] = "0"
     d.increment("old", ttl=HOUR)
-    assert d.ttl("old") is None
+    assert 0 < d.ttl("old") <= HOUR
 
 
 def test_a_counter_ends_with_its_lease(cluster, d):

@@ -133,19 +133,26 @@ def test_get_many_keeps_the_order_and_omits_missing_keys(call, members, prefix):
     assert call(d.get_many([])) == {}
 
 
-def test_get_many_reads_one_revision(members, d, prefix, monkeypatch):
+@pytest.mark.parametrize("can_read_past", [True, False], ids=["0.6", "0.5"])
+def test_get_many_reads_one_revision(members, d, prefix, monkeypatch, can_read_past):
     pairs = {f"{number:03}": "old" for number in range(300)}
     d.update(pairs, atomic=False)
     send = d._store.client.call
+    paths = []
 
     async def send_before_a_rival(method, path, **options):
+        paths.append(path)
+        if not can_read_past and "'revision'" in str(options.get("body")):
+            options["body"] = {"an unknown field": 0}
+
         answer = await send(method, path, **options)
         with DistDict(members.endpoints, prefix=prefix) as rival:
             rival.transact(set={"000": "new", "200": "new", "created": "new"}, delete=["299"])
         return answer
 
     monkeypatch.setattr(d._store.client, "call", send_before_a_rival)
-    assert d.get_many([*pairs, "created"]) == pairs
+    assert d.get_many([*pairs, "created", "missing"]) == pairs
+    assert (paths == ["/txn"] * 3) == can_read_past
 
 
 @pytest.mark.parametrize(

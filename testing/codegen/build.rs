@@ -28,6 +28,7 @@ const SOURCES: &[&str] = &[
     "quorate/counter.proto",
     "quorate/inspect.proto",
     "quorate/queue.proto",
+    "quorate/transaction.proto",
     "quorate/upgrade.proto",
 ];
 

@@ -237,9 +237,13 @@ impl Rights<'_> {
                 self.can_change(&put.key, &[], put.prev_kv)
             }
             Some(Request::RequestTxn(nested)) => self.has_keys_of(nested, leases),
-            Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => {
-                self.has(Access::of_operation(operation))
-            }
+            Some(
+                Request::RequestRange(_)
+                | Request::RequestExpiringPut(_)
+                | Request::RequestIncrement(_)
+                | Request::RequestDeleteRange(_),
+            )
+            | None => self.has(Access::of_operation(operation)),
         })
     }
 
@@ -317,6 +321,9 @@ impl<'a> Access<'a> {
         match &operation.request {
             Some(Request::RequestRange(range)) => Access::Read(&range.key, &range.range_end),
             Some(Request::RequestPut(put)) => Access::Put(put),
+            Some(Request::RequestExpiringPut(put)) if put.prev_kv => Access::ReadWrite(&put.key),
+            Some(Request::RequestExpiringPut(put)) => Access::Write(&put.key, &[]),
+            Some(Request::RequestIncrement(increment)) => Access::ReadWrite(&increment.key),
             Some(Request::RequestDeleteRange(delete)) => Access::DeleteRange(delete),
             Some(Request::RequestTxn(txn)) => Access::Txn(txn),
             None => Access::AnyUser,

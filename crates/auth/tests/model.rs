@@ -225,6 +225,9 @@ fn a_request_is_allowed_exactly_if_every_touched_key_is() {
             (_, Request::RequestPut(put)) => (Access::Put(put), touched),
             (_, Request::RequestDeleteRange(range)) => (Access::DeleteRange(range), touched),
             (_, Request::RequestTxn(txn)) => (Access::Txn(txn), touched),
+            (_, Request::RequestIncrement(_) | Request::RequestExpiringPut(_)) => {
+                unreachable!("the simulator's model covers what etcd lacks")
+            }
         };
         let decision = auth.view().check(Some(&identity), access, |id, from| {
             model.lease_keys(id)?.iter().find(|key| from <= &key[..]).cloned()

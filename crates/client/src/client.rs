@@ -2,6 +2,7 @@
 
 use std::future::poll_fn;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -35,9 +36,10 @@ use crate::message::{
 };
 use crate::pool::Pool;
 use crate::queue::record::Records;
-use crate::request::txn::{Txn, is_read_only};
+use crate::request::txn::Txn;
 use crate::request::{
-    CompactOptions, DeleteOptions, MAX_STALENESS, MemberListOptions, PutOptions, RangeOptions, ZERO,
+    CompactOptions, DeleteOptions, MAX_STALENESS, MemberListOptions, Put, PutOptions, RangeOptions,
+    ZERO,
 };
 
 /// The maximum size of a response, as in etcd's own client. The client does not otherwise limit the
@@ -58,11 +60,14 @@ const DOCUMENT_BYTES_MAX: usize = 16 << 20;
 /// A client of one cluster; clones share its connections.
 ///
 /// The [crate documentation](crate) describes retries, and what an error implies about the outcome
-/// of a request. Further methods are in `counter.rs`, `queue/`, `auth/` and `coordination/`.
+/// of a request. Further methods are in `counter.rs`, `transaction.rs`, `queue/`, `auth/` and
+/// `coordination/`.
 #[derive(Clone, Debug)]
 pub struct Client {
     pub(crate) pool: Arc<Pool>,
     pub(crate) records: Records,
+    /// True once the cluster is known to have the version 0.6. No upgrade is undone after that.
+    pub(crate) has_extensions: Arc<AtomicBool>,
 }
 
 impl Client {
@@ -78,7 +83,8 @@ impl Client {
     {
         let endpoints =
             endpoints.into_iter().map(|text| text.as_ref().parse()).collect::<Result<_, _>>()?;
-        Ok(Self { pool: Arc::new(Pool::new(endpoints, options)?), records: Records::default() })
+        let pool = Arc::new(Pool::new(endpoints, options)?);
+        Ok(Self { pool, records: Records::default(), has_extensions: Arc::default() })
     }
 
     /// Returns the client's endpoints, without duplicates.
@@ -126,7 +132,12 @@ impl Client {
         value: impl Into<Bytes>,
         options: PutOptions,
     ) -> Result<PutResponse, Error> {
-        let request = options.into_request(key.into(), value.into());
+        let request = match options.into_request(key.into(), value.into()) {
+            Put::Plain(request) => request,
+            // The box keeps the future of every other put small.
+            Put::Expiring(request) => return Box::pin(self.put_expiring(request)).await,
+        };
+
         let call = |channel| async { kv(channel).put(request.clone()).await };
         self.pool.write(call).await
     }
@@ -154,12 +165,7 @@ impl Client {
     /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), the transaction was
     /// applied either completely or not at all.
     pub async fn txn(&self, txn: Txn) -> Result<TxnResponse, Error> {
-        let request = txn.into_request();
-        let call = |channel| async { kv(channel).txn(request.clone()).await };
-        match is_read_only(&request) {
-            true => self.pool.read(call).await,
-            false => self.pool.write(call).await,
-        }
+        self.send_txn(txn.into_request()).await
     }
 
     /// Discards the history before a revision.

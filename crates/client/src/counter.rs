@@ -32,8 +32,9 @@ impl Client {
         self.increment_with_ttl(key, by, 0).await
     }
 
-    /// Like [`Self::increment`], but a key that this call creates expires after `ttl` seconds,
-    /// unless that is 0. The expiry of an existing key does not change.
+    /// Like [`Self::increment`], but a key without an expiry gets one of `ttl` seconds, unless that
+    /// is 0. An existing expiry does not change. Below the cluster version 0.6, only a key that
+    /// this call creates gets the expiry.
     ///
     /// # Errors
     ///

@@ -92,6 +92,7 @@ mod queue;
 mod request;
 mod retry;
 mod session;
+mod transaction;
 
 pub use auth::Keys;
 pub use client::{Choice, Client, Options, SnapshotFormat, SnapshotStream};
@@ -128,7 +129,7 @@ pub mod message {
         LeaseLeasesResponse, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveResponse, Member,
         MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse,
         MemberUpdateResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp,
-        SnapshotResponse, StatusResponse, TxnResponse, response_op,
+        SnapshotResponse, StatusResponse, TxnIncrementResponse, TxnResponse, response_op,
     };
     pub use quorate_proto::mvccpb::event::EventType;
     pub use quorate_proto::mvccpb::{Event, KeyValue};

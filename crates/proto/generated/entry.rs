@@ -25,6 +25,14 @@ pub struct Entry {
     /// deadline is the lease's time to live after it. Since 0.5.
     #[prost(uint64, optional, tag = "17")]
     pub lease_start_ms: ::core::option::Option<u64>,
+    /// The time to live that the client has asked for. It replaces the operation's own, which the
+    /// proposer has raised to its minimum. An increment with this field also gives it to an existing
+    /// key that has no lease. Since 0.6.
+    #[prost(int64, optional, tag = "18")]
+    pub exact_ttl: ::core::option::Option<i64>,
+    /// The random bits from which the ids of a transaction's new leases are derived. Since 0.6.
+    #[prost(uint64, optional, tag = "19")]
+    pub lease_seed: ::core::option::Option<u64>,
     /// The caller. It is absent for a client without credentials.
     #[prost(oneof = "entry::Caller", tags = "1, 2")]
     pub caller: ::core::option::Option<entry::Caller>,

@@ -241,7 +241,7 @@ pub struct DeleteRangeResponse {
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct RequestOp {
     /// The operation.
-    #[prost(oneof = "request_op::Request", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "request_op::Request", tags = "1, 2, 3, 4, 100, 101")]
     pub request: ::core::option::Option<request_op::Request>,
 }
 /// Nested message and enum types in `RequestOp`.
@@ -261,13 +261,58 @@ pub mod request_op {
         /// A transaction inside this one.
         #[prost(message, tag = "4")]
         RequestTxn(super::TxnRequest),
+        /// An addition to a counter. Not in etcd.
+        #[prost(message, tag = "100")]
+        RequestIncrement(super::TxnIncrement),
+        /// A put of a key that expires. Not in etcd.
+        #[prost(message, tag = "101")]
+        RequestExpiringPut(super::ExpiringPut),
     }
+}
+/// An addition to a counter inside a transaction. It conflicts with other writes of the transaction
+/// as a put does. Not in etcd.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TxnIncrement {
+    /// The key. If it is missing, it counts as 0. If it holds no integer, or if the sum overflows, the
+    /// whole transaction fails.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The number to add, which may be negative.
+    #[prost(int64, tag = "2")]
+    pub by: i64,
+    /// The seconds after which the key expires if it has no lease yet, or 0.
+    #[prost(int64, tag = "3")]
+    pub ttl: i64,
+}
+/// The result of a TxnIncrement. Not in etcd.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct TxnIncrementResponse {
+    /// The sum, which the key now holds.
+    #[prost(int64, tag = "1")]
+    pub value: i64,
+}
+/// A put whose key gets a deadline. Its response is a PutResponse. The operations of a transaction
+/// with the same time to live share a new lease, which ends with its last key. Not in etcd.
+#[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct ExpiringPut {
+    /// The key.
+    #[prost(bytes = "bytes", tag = "1")]
+    pub key: ::prost::bytes::Bytes,
+    /// The value.
+    #[prost(bytes = "bytes", tag = "2")]
+    pub value: ::prost::bytes::Bytes,
+    /// The positive number of seconds after which the key expires.
+    #[prost(int64, tag = "3")]
+    pub ttl: i64,
+    /// Return the previous pair.
+    #[prost(bool, tag = "4")]
+    pub prev_kv: bool,
 }
 /// The answer to an operation.
 #[derive(Clone, PartialEq, ::prost::Message)]
 pub struct ResponseOp {
     /// The result.
-    #[prost(oneof = "response_op::Response", tags = "1, 2, 3, 4")]
+    #[prost(oneof = "response_op::Response", tags = "1, 2, 3, 4, 100")]
     pub response: ::core::option::Option<response_op::Response>,
 }
 /// Nested message and enum types in `ResponseOp`.
@@ -287,6 +332,9 @@ pub mod response_op {
         /// The result of a nested transaction.
         #[prost(message, tag = "4")]
         ResponseTxn(super::TxnResponse),
+        /// The result of an increment. Not in etcd.
+        #[prost(message, tag = "100")]
+        ResponseIncrement(super::TxnIncrementResponse),
     }
 }
 /// A condition of a transaction.
@@ -305,7 +353,7 @@ pub struct Compare {
     #[prost(bytes = "bytes", tag = "64")]
     pub range_end: ::prost::bytes::Bytes,
     /// The operand.
-    #[prost(oneof = "compare::TargetUnion", tags = "4, 5, 6, 7, 8")]
+    #[prost(oneof = "compare::TargetUnion", tags = "4, 5, 6, 7, 8, 100")]
     pub target_union: ::core::option::Option<compare::TargetUnion>,
 }
 /// Nested message and enum types in `Compare`.
@@ -426,7 +474,21 @@ pub mod compare {
         /// A lease.
         #[prost(int64, tag = "8")]
         Lease(i64),
+        /// The bounds of one counter. They replace `result` and `target`. Not in etcd.
+        #[prost(message, tag = "100")]
+        Counter(super::CounterBounds),
     }
+}
+/// The numbers that a counter may hold. A missing key counts as 0. If the key holds no integer, the
+/// whole transaction fails. Not in etcd.
+#[derive(Clone, Copy, PartialEq, Eq, Hash, ::prost::Message)]
+pub struct CounterBounds {
+    /// The lowest number, if there is one.
+    #[prost(int64, optional, tag = "1")]
+    pub min: ::core::option::Option<i64>,
+    /// The highest number, if there is one.
+    #[prost(int64, optional, tag = "2")]
+    pub max: ::core::option::Option<i64>,
 }
 /// If all of `compare` hold, `success` runs, else `failure`.
 #[derive(Clone, PartialEq, ::prost::Message)]

@@ -78,5 +78,6 @@ Method { service: "quorate.v1.Inspect", name: "Usage", kind: "unary" },
 Method { service: "quorate.v1.Inspect", name: "Top", kind: "unary" },
 Method { service: "quorate.v1.Inspect", name: "Locks", kind: "unary" },
 Method { service: "quorate.v1.Inspect", name: "Times", kind: "unary" },
+Method { service: "quorate.v1.Transaction", name: "Run", kind: "unary" },
 Method { service: "quorate.v1.Upgrade", name: "Finalize", kind: "unary" },
 ]

@@ -9,8 +9,8 @@ pub struct IncrementRequest {
     /// The number to add, which may be negative.
     #[prost(int64, tag = "2")]
     pub by: i64,
-    /// The seconds after which the key expires if this request creates it, or 0 for a permanent key.
-    /// An existing key keeps its lease.
+    /// The seconds after which the key expires if it has no lease yet, or 0. Below the cluster version
+    /// 0.6, only a key that this request creates gets them.
     #[prost(int64, tag = "3")]
     pub ttl: i64,
 }
@@ -1254,6 +1254,9 @@ pub struct QuotaUsage {
     /// its quota is the fuller one.
     #[prost(bool, tag = "6")]
     pub is_disk: bool,
+    /// The number of leases without keys. They are a part of `live`.
+    #[prost(uint64, tag = "7")]
+    pub empty_leases: u64,
 }
 /// The size of the keys with one prefix.
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
@@ -1579,6 +1582,117 @@ pub mod inspect_client {
             let path = http::uri::PathAndQuery::from_static("/quorate.v1.Inspect/Times");
             let mut req = request.into_request();
             req.extensions_mut().insert(GrpcMethod::new("quorate.v1.Inspect", "Times"));
+            self.inner.unary(req, path, codec).await
+        }
+    }
+}
+/// Generated client implementations.
+#[cfg(feature = "grpc")]
+pub mod transaction_client {
+    #![allow(
+        unused_variables,
+        dead_code,
+        missing_docs,
+        clippy::wildcard_imports,
+        clippy::let_unit_value,
+        clippy::double_must_use,
+    )]
+    use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
+    /// Transactions with quorate's own conditions and operations. The service needs the cluster version
+    /// 0.6. It is separate, because etcd and older members would ignore what they do not know.
+    #[derive(Debug, Clone)]
+    pub struct TransactionClient<T> {
+        inner: tonic::client::Grpc<T>,
+    }
+    impl<T> TransactionClient<T>
+    where
+        T: tonic::client::GrpcService<tonic::body::Body>,
+        T::Error: Into<StdError>,
+        T::ResponseBody: Body<Data = Bytes> + std::marker::Send + 'static,
+        <T::ResponseBody as Body>::Error: Into<StdError> + std::marker::Send,
+    {
+        pub fn new(inner: T) -> Self {
+            let inner = tonic::client::Grpc::new(inner);
+            Self { inner }
+        }
+        pub fn with_origin(inner: T, origin: Uri) -> Self {
+            let inner = tonic::client::Grpc::with_origin(inner, origin);
+            Self { inner }
+        }
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> TransactionClient<InterceptedService<T, F>>
+        where
+            F: tonic::service::Interceptor,
+            T::ResponseBody: Default,
+            T: tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
+                >,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
+        {
+            TransactionClient::new(InterceptedService::new(inner, interceptor))
+        }
+        /// Compress requests with the given encoding.
+        ///
+        /// This requires the server to support it otherwise it might respond with an
+        /// error.
+        #[must_use]
+        pub fn send_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.send_compressed(encoding);
+            self
+        }
+        /// Enable decompressing responses.
+        #[must_use]
+        pub fn accept_compressed(mut self, encoding: CompressionEncoding) -> Self {
+            self.inner = self.inner.accept_compressed(encoding);
+            self
+        }
+        /// Limits the maximum size of a decoded message.
+        ///
+        /// Default: `4MB`
+        #[must_use]
+        pub fn max_decoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_decoding_message_size(limit);
+            self
+        }
+        /// Limits the maximum size of an encoded message.
+        ///
+        /// Default: `usize::MAX`
+        #[must_use]
+        pub fn max_encoding_message_size(mut self, limit: usize) -> Self {
+            self.inner = self.inner.max_encoding_message_size(limit);
+            self
+        }
+        /// Like Queue.Transact, but also accepts CounterBounds, TxnIncrement and ExpiringPut.
+        pub async fn run(
+            &mut self,
+            request: impl tonic::IntoRequest<super::TransactRequest>,
+        ) -> std::result::Result<
+            tonic::Response<super::TransactResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
+            let codec = tonic_prost::ProstCodec::default();
+            let path = http::uri::PathAndQuery::from_static(
+                "/quorate.v1.Transaction/Run",
+            );
+            let mut req = request.into_request();
+            req.extensions_mut()
+                .insert(GrpcMethod::new("quorate.v1.Transaction", "Run"));
             self.inner.unary(req, path, codec).await
         }
     }

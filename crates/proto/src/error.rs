@@ -76,6 +76,10 @@ error_kinds! {
     Overflow: OutOfRange,
         "quorate: the sum does not fit into a signed 64-bit integer, so nothing was added; set \
          the key to a number that is closer to 0";
+    CounterRange: InvalidArgument,
+        "quorate: a condition compares one counter, and not a range; omit the end of the range";
+    TtlTooSmall: InvalidArgument,
+        "quorate: the TTL of an operation is below one second; use a positive number of seconds";
     NoSpace: ResourceExhausted, "etcdserver: mvcc: database space exceeded";
     ReadTooLarge: ResourceExhausted,
         "quorate: the response has more than {} bytes; read in pages with a limit, resuming after \

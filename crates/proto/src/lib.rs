@@ -6,6 +6,7 @@
 mod alarm;
 mod code;
 mod error;
+mod txn;
 
 use std::fmt;
 

@@ -18,8 +18,11 @@ impl Release {
     /// The release that adds increments, and the deadlines of leases.
     pub const V0_5: Self = Self { major: 0, minor: 5 };
 
+    /// The release that adds transactions that count, and exact times to live.
+    pub const V0_6: Self = Self { major: 0, minor: 6 };
+
     /// The newest release that this build supports.
-    pub const CURRENT: Self = Self::V0_5;
+    pub const CURRENT: Self = Self::V0_6;
 
     /// Returns the next minor release.
     #[must_use]

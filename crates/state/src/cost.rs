@@ -223,7 +223,13 @@ fn count_ranges(txn: &TxnRequest) -> u64 {
             Some(Request::RequestRange(range)) => u64::from(!range.range_end.is_empty()),
             Some(Request::RequestTxn(nested)) => count_ranges(nested),
             // A key is deleted only once, so the work of its put has already paced its deletion.
-            Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => 0,
+            Some(
+                Request::RequestPut(_)
+                | Request::RequestExpiringPut(_)
+                | Request::RequestIncrement(_)
+                | Request::RequestDeleteRange(_),
+            )
+            | None => 0,
         };
     }
     count

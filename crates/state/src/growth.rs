@@ -3,9 +3,10 @@
 //! An alarm rejects exactly the operations whose growth is not 0. That set is part of the state
 //! machine, and must not change. The amounts only pace or refuse a member's own proposals.
 
+use quorate_proto::entry::Increment;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
-use quorate_proto::v1::{AppendRequest, IncrementRequest};
+use quorate_proto::v1::AppendRequest;
 use quorate_store::{COUNTER_BYTES_MAX, Reader, Write};
 
 use crate::space::WriteSize;
@@ -28,13 +29,15 @@ impl Entry {
     #[must_use]
     pub fn growth(&self) -> usize {
         match &self.operation {
-            Operation::Put(put) => put_growth(put),
+            Operation::Put(put) => NewVersion::of_put(put).growth(),
             Operation::Txn(txn) => txn_growth(txn),
             Operation::LeaseGrant(_) | Operation::NewLease(_) | Operation::CreateTopic(_) => {
                 CONTAINER_BYTES
             }
             Operation::LeasedTxn(leased) => CONTAINER_BYTES + txn_growth(&leased.txn),
-            Operation::Increment(increment) => increment_growth(&increment.request),
+            Operation::Increment(Increment { request, .. }) => {
+                NewVersion::of_counter(&request.key, request.ttl).growth()
+            }
             Operation::Append(append) => append_growth(append),
             Operation::Transact(request) => {
                 let of_keys = request.txn.as_ref().map_or(0, txn_growth);
@@ -79,13 +82,12 @@ impl Entry {
     /// large.
     #[must_use]
     pub fn write_size(&self, inline_bytes_max: usize) -> WriteSize {
-        let large_bytes = |put: &PutRequest| {
-            let bytes = value_bytes(put);
-            if inline_bytes_max < bytes { bytes } else { 0 }
+        let large_bytes = |version: NewVersion<'_>| {
+            if inline_bytes_max < version.value_bytes { version.value_bytes } else { 0 }
         };
 
         let large_values = match self.write() {
-            Some(Write::Put(put)) => large_bytes(put),
+            Some(Write::Put(put)) => large_bytes(NewVersion::of_put(put)),
             Some(Write::Txn(txn)) => sum_of_puts(txn, &large_bytes),
             Some(Write::DeleteRange(_) | Write::Increment(_)) | None => 0,
         };
@@ -109,41 +111,57 @@ fn append_growth(append: &AppendRequest) -> usize {
     append.messages.iter().map(|body| MESSAGE_BYTES + body.len()).sum()
 }
 
-fn value_bytes(put: &PutRequest) -> usize {
-    // With `ignore_value`, a small request copies a value of unknown size.
-    if put.ignore_value { REQUEST_BYTES_MAX } else { put.value.len() }
+/// The version that a put or an increment adds.
+#[derive(Clone, Copy)]
+struct NewVersion<'a> {
+    key: &'a [u8],
+    /// An upper bound on the length of the value.
+    value_bytes: usize,
+    /// True if the write may create a lease.
+    has_ttl: bool,
 }
 
-fn put_growth(put: &PutRequest) -> usize {
-    version_growth(&put.key, value_bytes(put))
-}
+impl<'a> NewVersion<'a> {
+    fn of_put(put: &'a PutRequest) -> Self {
+        // With `ignore_value`, a small request copies a value of unknown size.
+        let value_bytes = if put.ignore_value { REQUEST_BYTES_MAX } else { put.value.len() };
+        Self { key: &put.key, value_bytes, has_ttl: false }
+    }
 
-fn increment_growth(increment: &IncrementRequest) -> usize {
-    let lease_bytes = if increment.ttl == 0 { 0 } else { CONTAINER_BYTES };
-    version_growth(&increment.key, COUNTER_BYTES_MAX) + lease_bytes
-}
+    fn of_counter(key: &'a [u8], ttl: i64) -> Self {
+        Self { key, value_bytes: COUNTER_BYTES_MAX, has_ttl: ttl != 0 }
+    }
 
-fn version_growth(key: &[u8], value_bytes: usize) -> usize {
-    // The version, the leaf, a fence and a lease can each hold the key.
-    let key_bytes = 4 * key.len();
+    fn growth(self) -> usize {
+        // The version, the leaf, a fence and a lease can each hold the key.
+        let key_bytes = 4 * self.key.len();
+        let lease_bytes = if self.has_ttl { CONTAINER_BYTES } else { 0 };
 
-    VERSION_BYTES + key_bytes + value_bytes
+        VERSION_BYTES + key_bytes + self.value_bytes + lease_bytes
+    }
 }
 
 fn txn_growth(txn: &TxnRequest) -> usize {
-    sum_of_puts(txn, &put_growth)
+    sum_of_puts(txn, &|version| version.growth())
 }
 
-/// Sums a size over the puts of the larger branch. As in etcd, the comparisons do not matter.
-fn sum_of_puts(txn: &TxnRequest, size: &impl Fn(&PutRequest) -> usize) -> usize {
+/// Sums a size over the puts and increments of the larger branch. As in etcd, the comparisons do
+/// not matter.
+fn sum_of_puts(txn: &TxnRequest, size: &impl Fn(NewVersion<'_>) -> usize) -> usize {
     sum_of_branch(&txn.success, size).max(sum_of_branch(&txn.failure, size))
 }
 
-fn sum_of_branch(branch: &[RequestOp], size: &impl Fn(&PutRequest) -> usize) -> usize {
+fn sum_of_branch(branch: &[RequestOp], size: &impl Fn(NewVersion<'_>) -> usize) -> usize {
     let mut total: usize = 0;
     for operation in branch {
         let bytes = match &operation.request {
-            Some(Request::RequestPut(put)) => size(put),
+            Some(Request::RequestPut(put)) => size(NewVersion::of_put(put)),
+            Some(Request::RequestExpiringPut(put)) => {
+                size(NewVersion { key: &put.key, value_bytes: put.value.len(), has_ttl: true })
+            }
+            Some(Request::RequestIncrement(increment)) => {
+                size(NewVersion::of_counter(&increment.key, increment.ttl))
+            }
             Some(Request::RequestTxn(nested)) => sum_of_puts(nested, size),
             Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => 0,
         };
@@ -159,7 +177,13 @@ fn count_kept_values(txn: &TxnRequest) -> usize {
         count += match &operation.request {
             Some(Request::RequestPut(put)) => usize::from(put.ignore_value),
             Some(Request::RequestTxn(nested)) => count_kept_values(nested),
-            Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => 0,
+            Some(
+                Request::RequestRange(_)
+                | Request::RequestExpiringPut(_)
+                | Request::RequestIncrement(_)
+                | Request::RequestDeleteRange(_),
+            )
+            | None => 0,
         };
     }
     count

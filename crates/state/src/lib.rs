@@ -29,6 +29,7 @@ mod entry;
 mod growth;
 pub mod locks;
 mod machine;
+pub mod overdue;
 pub mod retry;
 pub mod salvage;
 pub mod snapshot;

@@ -6,9 +6,9 @@ use std::sync::{Arc, PoisonError, RwLock};
 
 use bytes::Bytes;
 use quorate_auth::Auth;
-use quorate_proto::entry::{AuthCommand, BumpRevision, Empty, Publish};
+use quorate_proto::entry::{AuthCommand, BumpRevision, Empty, Increment, Publish};
 use quorate_proto::etcdserverpb::TxnResponse;
-use quorate_proto::v1::{TransactRequest, TransactResponse};
+use quorate_proto::v1::{IncrementResponse, TransactRequest, TransactResponse};
 use quorate_queue::{Proposal, Topics};
 use quorate_raft::Term;
 use quorate_replica::sessions::{Limits, SavedReply, SessionTable};
@@ -16,7 +16,7 @@ use quorate_replica::{
     Checkpoint, Command, DeltaReader, Failure, LocalCopies, RawStateMachine, ReplyMode,
     ResourceStatus, ValueFile, ValueStore, Version, WriteSnapshot,
 };
-use quorate_store::{IncompleteReply, SearchScope, Store, WorkLimit};
+use quorate_store::{IncompleteReply, LeaseSource, SearchScope, Store, TtlTarget, WorkLimit};
 
 use crate::authorize::{Decision, authorize};
 use crate::backups::apply_bump;
@@ -104,8 +104,10 @@ struct Execution {
     is_saved: bool,
     work_limit: WorkLimit,
     proposal: Proposal,
-    /// The start of a new lease that has a deadline.
-    lease_start_ms: Option<u64>,
+    /// The start of the new leases that have a deadline, and the seed of a transaction's leases.
+    leases: LeaseSource,
+    /// See [`Entry::exact_ttl`].
+    exact_ttl: Option<i64>,
 }
 
 impl ServerState {
@@ -360,7 +362,8 @@ impl ServerState {
             is_saved: session.is_some(),
             work_limit: entry.work_limit(),
             proposal: entry.proposal(),
-            lease_start_ms: entry.lease_start_ms,
+            leases: entry.lease_source(),
+            exact_ttl: entry.exact_ttl,
         };
         let Some(header) = session else {
             let reply = data.run(entry, denial, execution).into_reply();
@@ -510,7 +513,7 @@ impl Data {
             return Err(if exists { quorate_queue::Error::Exists.into() } else { Error::NoSpace });
         }
 
-        let is_grant = entry.grant().is_some();
+        let is_grant = entry.grant().is_some() || entry.lease_seed.is_some();
         let reply = self.execute(entry.operation, &entry.principal, execution);
         self.changes.grant |= is_grant && reply.is_ok();
 
@@ -532,7 +535,7 @@ impl Data {
     ) -> Reply {
         let Execution { term, reply_mode, pairs_max, work_limit, proposal, .. } = execution;
         let Self { store, topics, auth, .. } = self;
-        let start_ms = execution.lease_start_ms;
+        let Execution { leases, exact_ttl, .. } = execution;
         let caller = || principal.topic_caller(&auth.view());
 
         let response = match operation {
@@ -540,14 +543,20 @@ impl Data {
             Operation::DeleteRange(range) => {
                 Response::DeleteRange(store.delete_range_within(&range, pairs_max))
             }
-            Operation::Txn(txn) => Response::Txn(store.txn_within(&txn, pairs_max, work_limit)?),
-            Operation::Increment(add) => Response::Increment(store.increment(add, start_ms)?),
+            Operation::Txn(txn) => {
+                Response::Txn(store.txn_with_leases(&txn, pairs_max, work_limit, leases)?)
+            }
+            Operation::Increment(add) => Response::Increment(increment(store, add, execution)?),
             Operation::Compact(compact) => Response::Compact(store.compact(compact)?),
 
             Operation::LeaseGrant(grant) => Response::LeaseGrant(store.grant_lease(grant)?),
-            Operation::NewLease(new) => Response::LeaseGrant(store.new_lease(new, start_ms)?),
-            Operation::LeasedTxn(leased) => {
-                Response::LeasedTxn(store.leased_txn(leased, start_ms, work_limit)?)
+            Operation::NewLease(mut new) => {
+                new.ttl = exact_ttl.unwrap_or(new.ttl);
+                Response::LeaseGrant(store.new_lease(new, leases.start_ms)?)
+            }
+            Operation::LeasedTxn(mut leased) => {
+                leased.ttl = exact_ttl.unwrap_or(leased.ttl);
+                Response::LeasedTxn(store.leased_txn(leased, leases.start_ms, work_limit)?)
             }
             Operation::LeaseRevoke(lease) => Response::LeaseRevoke(store.revoke_lease(lease.id)?),
             Operation::Expire(expiry) => {
@@ -621,14 +630,14 @@ impl Data {
         mut request: TransactRequest,
         execution: Execution,
     ) -> Result<TransactResponse, Error> {
-        let Execution { pairs_max, work_limit, proposal, .. } = execution;
+        let Execution { pairs_max, work_limit, proposal, leases, .. } = execution;
         let Self { store, topics, .. } = self;
 
         // Without operations on keys, the empty transaction succeeds and reports the revision.
         let txn = request.txn.take().unwrap_or_default();
         let mut response = TxnResponse::default();
         let change_keys = || -> Result<bool, Error> {
-            response = store.txn_within(&txn, pairs_max, work_limit)?;
+            response = store.txn_with_leases(&txn, pairs_max, work_limit, leases)?;
             Ok(response.succeeded)
         };
 
@@ -690,6 +699,21 @@ impl Data {
         }
         Ok(())
     }
+}
+
+/// Applies an increment by the rule of the release that has proposed it.
+fn increment(
+    store: &mut Store,
+    mut increment: Increment,
+    execution: Execution,
+) -> Result<IncrementResponse, quorate_store::Error> {
+    let start_ms = execution.leases.start_ms;
+    let Some(ttl) = execution.exact_ttl else {
+        return store.increment(increment, start_ms, TtlTarget::NewKey);
+    };
+
+    increment.request.ttl = ttl;
+    store.increment(increment, start_ms, TtlTarget::KeyWithoutLease)
 }
 
 /// Runs an operation that cannot fail and returns no data.

@@ -12,7 +12,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::v1::IncrementRequest;
 
 use crate::Error;
-use crate::lease::LEASE_TTL_MAX;
+use crate::lease::{LEASE_TTL_MAX, check_ttl};
 pub use crate::limits::TXN_DEPTH_MAX;
 use crate::ops::range::sorting;
 
@@ -105,12 +105,20 @@ fn require_key(key: &[u8]) -> Result<(), Error> {
     if key.is_empty() { Err(Error::EmptyKey) } else { Ok(()) }
 }
 
+fn require_ttl(ttl: i64) -> Result<(), Error> {
+    if ttl < 1 { Err(Error::TtlTooSmall) } else { check_ttl(ttl) }
+}
+
 /// Returns the nesting depth, which is 1 without nested transactions.
 fn depth(request: &TxnRequest) -> usize {
     let inner = |op: &RequestOp| match &op.request {
         Some(Request::RequestTxn(request)) => depth(request),
         Some(
-            Request::RequestRange(_) | Request::RequestPut(_) | Request::RequestDeleteRange(_),
+            Request::RequestRange(_)
+            | Request::RequestPut(_)
+            | Request::RequestExpiringPut(_)
+            | Request::RequestIncrement(_)
+            | Request::RequestDeleteRange(_),
         )
         | None => 0,
     };
@@ -124,12 +132,25 @@ fn check_ops(request: &TxnRequest, ops_max: usize) -> Result<(), Error> {
 
     for compare in &request.compare {
         require_key(&compare.key)?;
+        if compare.counter().is_some() && !compare.range_end.is_empty() {
+            return Err(Error::CounterRange);
+        }
     }
 
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
             Some(Request::RequestRange(request)) => range(request)?,
             Some(Request::RequestPut(request)) => put(request)?,
+            Some(Request::RequestExpiringPut(request)) => {
+                require_key(&request.key)?;
+                require_ttl(request.ttl)?;
+            }
+            Some(Request::RequestIncrement(request)) => {
+                require_key(&request.key)?;
+                if request.ttl != 0 {
+                    require_ttl(request.ttl)?;
+                }
+            }
             Some(Request::RequestDeleteRange(request)) => delete_range(request)?,
             Some(Request::RequestTxn(request)) => check_ops(request, rest)?,
             None => return Err(Error::KeyNotFound),
@@ -170,8 +191,8 @@ impl<'r> Writes<'r> {
         }
 
         for op in ops {
-            if let Some(Request::RequestPut(request)) = &op.request {
-                writes.add_put(&request.key)?;
+            if let Some(key) = op.request.as_ref().and_then(Request::set_key) {
+                writes.add_put(key)?;
             }
         }
 

@@ -26,6 +26,8 @@ pub enum Error {
     },
     /// The requested revision has already been compacted.
     Compacted,
+    /// The comparison of a counter names a range of keys. etcd has no such error.
+    CounterRange,
     /// A read arrived after [`Store::discard`](crate::Store::discard).
     Discarded,
     /// A transaction sets a key twice, or sets and deletes the same key.
@@ -50,7 +52,7 @@ pub enum Error {
     /// The command has a field that a correct member never proposes, such as the lease id 0. etcd
     /// has no such error.
     Malformed,
-    /// The value of an incremented key is not a decimal integer.
+    /// The value of a counter is not a decimal integer.
     NotAnInteger,
     /// The sum of an increment does not fit into an `i64`.
     Overflow,
@@ -65,6 +67,8 @@ pub enum Error {
     TooDeep,
     /// A transaction has more operations than allowed.
     TooManyOps,
+    /// An operation of a transaction has a time to live below one second. etcd has no such error.
+    TtlTooSmall,
     /// A transaction needs more steps than its proposer has reserved. The proposer reserves more
     /// and retries, so no client receives this error, and no session saves it.
     Underestimated,
@@ -109,6 +113,7 @@ impl Error {
             Self::ReadTooLarge { .. } => ErrorKind::ReadTooLarge,
             Self::TooManyPairs { .. } => ErrorKind::TooManyPairs,
             Self::Compacted => ErrorKind::Compacted,
+            Self::CounterRange => ErrorKind::CounterRange,
             Self::Discarded => ErrorKind::LoadingSnapshot,
             Self::DuplicateKey => ErrorKind::DuplicateKey,
             Self::EmptyKey => ErrorKind::EmptyKey,
@@ -126,6 +131,7 @@ impl Error {
             Self::TooCostly => ErrorKind::TxnTooCostly,
             Self::TooDeep => ErrorKind::TxnTooDeep,
             Self::TooManyOps => ErrorKind::TooManyOps,
+            Self::TtlTooSmall => ErrorKind::TtlTooSmall,
             Self::Underestimated => ErrorKind::TooManyRequests,
             Self::Unreadable => ErrorKind::UnreadableValue,
             Self::ValueProvided => ErrorKind::ValueProvided,

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use quorate_proto::lessor::{Expiry, TimerQuery, TimerState};
 
+use crate::lease::Margins;
 use crate::shared::Shared;
 
 /// A handle to the lease timers of a member, created by [`Store::lessor`](crate::Store::lessor).
@@ -14,13 +15,20 @@ use crate::shared::Shared;
 #[derive(Clone, Debug)]
 pub struct Lessor {
     shared: Arc<Shared>,
-    grace: Duration,
+    margins: Margins,
     has_checkpoints: bool,
 }
 
 impl Lessor {
     pub(crate) fn new(shared: Arc<Shared>, grace: Duration) -> Self {
-        Self { shared, grace, has_checkpoints: false }
+        Self { shared, margins: Margins { grace, renewed_ttl_min: 0 }, has_checkpoints: false }
+    }
+
+    /// Lets each renewal grant at least this many seconds, even if its lease has asked for fewer.
+    #[must_use]
+    pub fn with_renewed_ttl_min(mut self, seconds: i64) -> Self {
+        self.margins.renewed_ttl_min = seconds;
+        self
     }
 
     /// Selects whether this member proposes checkpoints, which record the remaining time of leases.
@@ -48,7 +56,7 @@ impl Lessor {
         queries: &[TimerQuery],
     ) -> Option<Vec<TimerState>> {
         let leases = &mut self.shared.write().leases;
-        leases.answer(term, clock(), self.grace, queries)
+        leases.answer(term, clock(), self.margins, queries)
     }
 
     /// Lets the leases from before `term` end at their deadlines. Call this after the first

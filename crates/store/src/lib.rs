@@ -57,11 +57,13 @@ mod watch;
 
 pub use error::{Error, RestoreError};
 pub use interrupt::Interrupt;
-pub use lease::{Grantee, LEASE_TTL_MAX, LeaseDefragmentation, LeaseStatus, set_lease};
+pub use lease::{
+    Grantee, LEASE_BYTES, LEASE_TTL_MAX, LeaseDefragmentation, LeaseSource, LeaseStatus, set_lease,
+};
 pub use lessor::Lessor;
 pub use limits::TXN_STEPS_MAX;
 pub use mvcc::usage::Usage;
-pub use ops::counter::COUNTER_BYTES_MAX;
+pub use ops::counter::{COUNTER_BYTES_MAX, TtlTarget};
 pub use ops::range::has_filter;
 pub use ops::txn::{is_read_only, is_short_txn};
 pub use ops::work::WorkLimit;
@@ -69,6 +71,7 @@ pub use quorate_codec::ReplyMode;
 pub use reader::Reader;
 pub use reader::cost::Cost;
 pub use reader::cursor::RangeCursor;
+pub use reader::overdue::Deadline;
 pub use reader::prefetch::Write;
 pub use rebuild::{Estimate, Gap, Import, ImportError, Remains, Salvaged};
 pub use shared::Status;

@@ -28,7 +28,8 @@ from .errors import (
 )
 lazy from ._cluster import Cluster
 lazy from ._dict import DistDict
-lazy from ._dict.store import Entry
+lazy from ._dict.entry import Entry
+lazy from ._dict.transaction import Committed
 lazy from ._locks import Election, Holder, Lease, Lock
 lazy from ._mirror import Mirror
 lazy from ._queue.blocking import Queue
@@ -45,6 +46,7 @@ __all__ = [
     "Cluster",
     "Codec",
     "CodecError",
+    "Committed",
     "Compacted",
     "Delivery",
     "DeliveryLost",

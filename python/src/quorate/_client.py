@@ -138,6 +138,7 @@ class Client:
         self._sessions = Sessions()
         self._preferred: Endpoint | None = None
         self._last_lookup: float | None = None
+        self._has_version_0_6 = False
 
     def __repr__(self) -> str:
         return f"Cluster({[endpoint.text for endpoint in self._endpoints]!r})"
@@ -149,6 +150,20 @@ class Client:
     def was_answered(self) -> bool:
         """Returns whether any member has ever answered this client."""
         return self._sessions.index > 0
+
+    async def has_version_0_6(self) -> bool:
+        """Returns whether the upgrade to 0.6 is finalized. No upgrade is undone after that.
+
+        This asks with a read. If a write's first attempt had an unknown outcome, no later refusal
+        would prove that it is safe to send an older form.
+        """
+        if not self._has_version_0_6:
+            # An older member does not know the parameter, and a newer one may await the upgrade.
+            answer = await self.call("POST", "/txn", query={"ttl": "1"}, body={})
+            if answer.status not in (200, 400, 409):
+                raise answer.refusal()
+            self._has_version_0_6 = answer.status == 200
+        return self._has_version_0_6
 
     async def leader(self) -> str | None:
         """Returns the configured endpoint that reports being the leader, or ``None``."""

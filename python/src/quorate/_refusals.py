@@ -11,7 +11,8 @@ SPLIT = "pass atomic=False to split it into several writes"
 #: The texts of the kinds that have the same cause and fix in every call.
 _TEXTS = {
     "DuplicateKey": (
-        "the transaction has a duplicate key; a key in 'set' must not be in 'delete' too"
+        "the transaction has a duplicate key; a key may be in only one of 'set', 'increment' and "
+        "'delete'"
     ),
     "FutureRevision": (
         "'revision' is a future revision; pass one that the cluster has returned, or omit it"
@@ -34,8 +35,8 @@ _LIMITS = {
     "TooManyMessages": "the call has too many messages, and at most 10000 fit into one write",
     "TooManyOps": (
         "the transaction has too many operations: the members' --max-txn-ops (default 128) limits "
-        "'set' and 'delete' together, and also the conditions; 'ack' and 'send' may each have 128 "
-        "runs of one topic and delay"
+        "'set', 'increment' and 'delete' together, and also the conditions; 'ack' and 'send' may "
+        "each have 128 runs of one topic and delay"
     ),
 }
 _SIZE_LIMIT = (

@@ -201,12 +201,8 @@ impl Run<'_> {
         self.wait_for("the counters", check).await
     }
 
-    /// Waits until a member acknowledges a further increment, unless all must refuse it.
+    /// Waits until a member acknowledges a further increment.
     async fn wait_for_increment(&mut self) -> Result<()> {
-        if self.load.counters.phase.get() == Counting::Refused {
-            return Ok(());
-        }
-
         let before = self.load.counters.count();
         let has_risen =
             async |run: &mut Self| Ok((before < run.load.counters.count()).then_some(()));

@@ -512,6 +512,6 @@ fn millis(duration: Duration) -> u64 {
     u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
 }
 
-fn queue(channel: Channel) -> QueueClient<Channel> {
+pub(crate) fn queue(channel: Channel) -> QueueClient<Channel> {
     QueueClient::new(channel).max_decoding_message_size(RESPONSE_BYTES_MAX)
 }

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_proto::v1::{AckRequest, TransactRequest};
+use quorate_proto::v1::{AckRequest, TransactRequest, TransactResponse};
 
+use super::append_request;
 use super::record::{Record, TxnFailure};
-use super::{append_request, queue};
 use crate::client::Client;
 use crate::error::Error;
 use crate::message::TxnResponse;
@@ -102,18 +102,17 @@ impl Client {
 
         // This failure remains if a job's handler cancels the call.
         self.records.advance(&deliveries, || Record::TxnFailed(TxnFailure::pending()));
-        let result = self.send_transact(txn.request).await;
+        let result = self.send_transact(txn.request).await.map(QueueTxnResponse::of);
 
         let record = || TxnFailure::of(&result).map_or(Record::Acknowledged, Record::TxnFailed);
         self.records.advance(&deliveries, record);
         result
     }
+}
 
-    async fn send_transact(&self, request: TransactRequest) -> Result<QueueTxnResponse, Error> {
-        let call = |channel| async { queue(channel).transact(request.clone()).await };
-        let response = self.pool.write(call).await?;
-
+impl QueueTxnResponse {
+    fn of(response: TransactResponse) -> Self {
         let first_ids = response.appends.iter().map(|append| append.first_id).collect();
-        Ok(QueueTxnResponse { txn: response.txn.unwrap_or_default(), first_ids })
+        Self { txn: response.txn.unwrap_or_default(), first_ids }
     }
 }

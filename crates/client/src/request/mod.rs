@@ -7,8 +7,8 @@ use std::time::Duration;
 use bytes::Bytes;
 pub use quorate_proto::etcdserverpb::range_request::SortTarget as SortBy;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, DeleteRangeRequest, MemberListRequest, PutRequest, RangeRequest,
-    range_request,
+    CompactionRequest, DeleteRangeRequest, ExpiringPut, MemberListRequest, PutRequest,
+    RangeRequest, range_request,
 };
 use tonic::metadata::{Ascii, MetadataValue};
 
@@ -198,6 +198,7 @@ pub struct PutOptions {
     prev_kv: bool,
     lease: i64,
     keep_ttl: bool,
+    ttl: Option<i64>,
 }
 
 impl PutOptions {
@@ -217,7 +218,18 @@ impl PutOptions {
     #[must_use]
     pub fn lease(mut self, lease: i64) -> Self {
         self.lease = lease;
+        self.ttl = None;
         self
+    }
+
+    /// Deletes the key after this many seconds, despite elections and restarts. It replaces an
+    /// earlier [`Self::lease`] or [`Self::keep_ttl`], and a later one replaces it.
+    ///
+    /// With etcd, or a cluster version below 0.6, the client first grants a lease, which lasts for
+    /// its whole time even if the key is overwritten.
+    #[must_use]
+    pub fn ttl(self, seconds: i64) -> Self {
+        Self { ttl: Some(seconds), lease: 0, keep_ttl: false, ..self }
     }
 
     /// Keeps the key's lease, and so its expiry. This is etcd's `ignore_lease`, and it excludes
@@ -226,13 +238,25 @@ impl PutOptions {
     #[must_use]
     pub fn keep_ttl(mut self) -> Self {
         self.keep_ttl = true;
+        self.ttl = None;
         self
     }
 
-    pub(crate) fn into_request(self, key: Bytes, value: Bytes) -> PutRequest {
-        let Self { prev_kv, lease, keep_ttl } = self;
-        PutRequest { key, value, lease, prev_kv, ignore_lease: keep_ttl, ..PutRequest::default() }
+    pub(crate) fn into_request(self, key: Bytes, value: Bytes) -> Put {
+        let Self { prev_kv, lease, keep_ttl: ignore_lease, ttl } = self;
+        if let Some(ttl) = ttl {
+            return Put::Expiring(ExpiringPut { key, value, ttl, prev_kv });
+        }
+
+        Put::Plain(PutRequest { key, value, lease, prev_kv, ignore_lease, ignore_value: false })
     }
+}
+
+/// The request of a put.
+pub(crate) enum Put {
+    Plain(PutRequest),
+    /// A put with a time to live, which only a transaction can carry.
+    Expiring(ExpiringPut),
 }
 
 /// Options for a delete.

@@ -1,12 +1,15 @@
 //! Transactions.
 
+use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::RangeBounds;
+
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::compare::CompareTarget;
 pub use quorate_proto::etcdserverpb::compare::{CompareResult as Relation, TargetUnion as Operand};
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{Compare, RequestOp, TxnRequest};
+use quorate_proto::etcdserverpb::{Compare, CounterBounds, RequestOp, TxnIncrement, TxnRequest};
 
-use crate::request::{DeleteOptions, PutOptions, RangeOptions};
+use crate::request::{DeleteOptions, Put, PutOptions, RangeOptions};
 
 /// An atomic transaction. It runs one list of operations if all conditions hold, and another list
 /// otherwise.
@@ -17,7 +20,14 @@ use crate::request::{DeleteOptions, PutOptions, RangeOptions};
 /// let create = Txn::new()
 ///     .when([Condition::is_missing("lock")])
 ///     .and_then([Operation::put("lock", "mine", PutOptions::new())]);
+///
+/// let sell = Txn::new()
+///     .when([Condition::at_least("stock", 1)])
+///     .and_then([Operation::increment("stock", -1)]);
 /// ```
+///
+/// Counters in a transaction need the cluster version 0.6, and etcd has none. If one of them holds
+/// no integer, or if a sum overflows, the whole transaction fails and changes nothing.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Txn {
     request: TxnRequest,
@@ -63,6 +73,8 @@ pub struct Condition {
 
 impl Condition {
     /// Requires that a field of the key has this relation to `operand`, which selects the field.
+    /// A value is compared as bytes, so "5" is greater than "30". For numbers, use
+    /// [`Self::greater_than`] and its siblings.
     pub fn new(key: impl Into<Bytes>, relation: Relation, operand: Operand) -> Self {
         let mut compare = Compare { key: key.into(), ..Compare::default() };
         compare.set_result(relation);
@@ -70,7 +82,7 @@ impl Condition {
             Operand::Version(_) => CompareTarget::Version,
             Operand::CreateRevision(_) => CompareTarget::Create,
             Operand::ModRevision(_) => CompareTarget::Mod,
-            Operand::Value(_) => CompareTarget::Value,
+            Operand::Value(_) | Operand::Counter(_) => CompareTarget::Value,
             Operand::Lease(_) => CompareTarget::Lease,
         });
         compare.target_union = Some(operand);
@@ -106,6 +118,30 @@ impl Condition {
     pub fn exists(key: impl Into<Bytes>) -> Self {
         Self::new(key, Relation::NotEqual, Operand::CreateRevision(0))
     }
+
+    /// Requires that a counter holds `number` or more. A missing key counts as 0.
+    pub fn at_least(key: impl Into<Bytes>, number: i64) -> Self {
+        Self::counter_in(key, number..)
+    }
+
+    /// Requires that a counter holds `number` or less. A missing key counts as 0.
+    pub fn at_most(key: impl Into<Bytes>, number: i64) -> Self {
+        Self::counter_in(key, ..=number)
+    }
+
+    /// Requires that a counter holds more than `number`. A missing key counts as 0.
+    pub fn greater_than(key: impl Into<Bytes>, number: i64) -> Self {
+        Self::counter_in(key, (Excluded(number), Unbounded))
+    }
+
+    /// Requires that a counter holds less than `number`. A missing key counts as 0.
+    pub fn less_than(key: impl Into<Bytes>, number: i64) -> Self {
+        Self::counter_in(key, ..number)
+    }
+
+    fn counter_in(key: impl Into<Bytes>, range: impl RangeBounds<i64>) -> Self {
+        Self::new(key, Relation::Equal, Operand::Counter(CounterBounds::of(range)))
+    }
 }
 
 /// An operation inside a [`Txn`].
@@ -122,7 +158,23 @@ impl Operation {
 
     /// Sets a key.
     pub fn put(key: impl Into<Bytes>, value: impl Into<Bytes>, options: PutOptions) -> Self {
-        Self { request: Request::RequestPut(options.into_request(key.into(), value.into())) }
+        let request = match options.into_request(key.into(), value.into()) {
+            Put::Plain(put) => Request::RequestPut(put),
+            Put::Expiring(put) => Request::RequestExpiringPut(put),
+        };
+        Self { request }
+    }
+
+    /// Adds `by` to a counter, as [`Client::increment`](crate::Client::increment) does. Its
+    /// response has the sum.
+    pub fn increment(key: impl Into<Bytes>, by: i64) -> Self {
+        Self::increment_with_ttl(key, by, 0)
+    }
+
+    /// Like [`Self::increment`], but a key without an expiry gets one of `ttl` seconds, unless that
+    /// is 0.
+    pub fn increment_with_ttl(key: impl Into<Bytes>, by: i64, ttl: i64) -> Self {
+        Self { request: Request::RequestIncrement(TxnIncrement { key: key.into(), by, ttl }) }
     }
 
     /// Deletes a key or a range.
@@ -144,7 +196,12 @@ impl Operation {
 pub(crate) fn is_read_only(request: &TxnRequest) -> bool {
     request.success.iter().chain(&request.failure).all(|operation| match &operation.request {
         None | Some(Request::RequestRange(_)) => true,
-        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) => false,
+        Some(
+            Request::RequestPut(_)
+            | Request::RequestExpiringPut(_)
+            | Request::RequestIncrement(_)
+            | Request::RequestDeleteRange(_),
+        ) => false,
         Some(Request::RequestTxn(inner)) => is_read_only(inner),
     })
 }

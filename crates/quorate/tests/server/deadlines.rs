@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use futures_util::future::join_all;
+use quorate_client::{PutOptions, RangeOptions};
 use quorate_harness::clients::http::Request;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -14,7 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 const TTL: i64 = 30;
 
 /// The keys that [`write_keys`] gives a deadline.
-const WITH_DEADLINE: [&str; 3] = ["rest", "grpc", "counter"];
+const WITH_DEADLINE: [&str; 4] = ["rest", "grpc", "counter", "txn"];
 
 /// Attaches a key to a new lease, and returns the lease's id.
 async fn put_leased(cluster: &Cluster, key: &'static str, has_deadline: bool) -> i64 {
@@ -37,6 +39,7 @@ async fn write_keys(cluster: &Cluster) {
     let increment = IncrementRequest { key: "counter".into(), by: 1, ttl: TTL };
     CounterClient::new(member.channel()).increment(increment).await.unwrap();
 
+    cluster.client(0).put("txn", "", PutOptions::new().ttl(TTL)).await.unwrap();
     put_leased(cluster, "grpc", true).await;
     put_leased(cluster, "etcd", false).await;
 
@@ -111,4 +114,73 @@ async fn a_cluster_of_0_4_refuses_an_increment_and_gives_no_deadline() {
 
     sleep(Duration::from_secs(5)).await;
     assert_eq!(cluster.members[0].send(&Request::new("GET", "/kv/grpc")).await.status, 200);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_short_ttl_does_not_depend_on_the_election_timeout() {
+    let cluster = Cluster::start_with(1, &["--election-timeout=5s"]).await;
+    let client = cluster.client(0);
+
+    let put = Request::new("PUT", "/kv/rest?ttl=1").body(r#"{"value":1}"#);
+    assert_eq!(cluster.members[0].send(&put).await.status, 200);
+    client.increment_with_ttl("counter", 1, 1).await.unwrap();
+    client.put("txn", "", PutOptions::new().ttl(1)).await.unwrap();
+
+    // A renewal needs the minimum, which would otherwise have to survive an election.
+    let lease = client.lease_grant_with_deadline(1).await.unwrap().id;
+    client.put("renewed", "", PutOptions::new().lease(lease)).await.unwrap();
+    let renewal = Request::new("POST", &format!("/lease/{lease:x}/keep-alive"));
+    assert_eq!(cluster.members[0].send(&renewal).await.json()["ttl"], 8);
+
+    for (pause_ms, count) in [(800, 4), (400, 1), (6000, 1), (2000, 0)] {
+        sleep(Duration::from_millis(pause_ms)).await;
+        assert_eq!(client.get("", RangeOptions::new().prefix()).await.unwrap().count, count);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_request_that_has_waited_for_an_election_sees_an_overdue_key() {
+    let cluster = Cluster::start(3).await;
+    write_keys(&cluster).await;
+
+    let leader = cluster.leader().await;
+    for number in 0..3 {
+        cluster.members[number].server().set_isolated(true);
+    }
+    sleep(Duration::from_secs(40)).await;
+
+    let member = &cluster.members[(leader + 1) % 3];
+    let requests = [
+        Request::new("GET", "/kv/rest"),
+        Request::new("GET", "/kv?prefix=g&count_only=true"),
+        Request::new("POST", "/txn").body(r#"{"if":[{"key":"txn","exists":true}]}"#),
+        Request::new("DELETE", "/kv/txn"),
+        Request::new("POST", "/increment/counter"),
+    ];
+    let heal = async {
+        sleep(Duration::from_secs(1)).await;
+        for number in 0..3 {
+            cluster.members[number].server().set_isolated(false);
+        }
+    };
+    let (answers, ()) = tokio::join!(join_all(requests.iter().map(|it| member.send(it))), heal);
+
+    let [get, count, txn, delete, increment] = answers.try_into().unwrap();
+    assert_eq!([get.status, delete.status], [404, 404]);
+    assert_eq!(count.json()["count"], 0);
+    assert_eq!(txn.json()["succeeded"], false);
+    assert_eq!(increment.json()["value"], 1);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_remaining_time_does_not_start_again_after_a_restart() {
+    let mut cluster = Cluster::start(1).await;
+    let lease = put_leased(&cluster, "grpc", true).await;
+
+    cluster.members[0].stop().await;
+    sleep(Duration::from_secs(20)).await;
+    cluster.members[0].start().await;
+
+    let shown = cluster.members[0].send(&Request::new("GET", &format!("/lease/{lease:x}"))).await;
+    assert!(shown.json()["ttl"].as_i64().unwrap() <= TTL - 20, "{shown:?}");
 }

@@ -22,4 +22,5 @@ mod sessions;
 mod snapshots;
 mod timeouts;
 mod topic_reports;
+mod upgrade;
 mod values;

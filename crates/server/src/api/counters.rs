@@ -24,12 +24,13 @@ pub(crate) async fn increment(
     let mut response = if request.ttl == 0 {
         call.propose(session, Increment { request, random: 0 }).await?
     } else {
-        let ttl = leases::granted_ttl(&call.member, request.ttl);
-        let request = IncrementRequest { ttl, ..request };
+        let exact_ttl = request.ttl;
+        let request =
+            IncrementRequest { ttl: leases::raised_ttl(&call.member, exact_ttl), ..request };
         let increment = Increment { request, random: leases::random(call.owner()) };
 
         // The box keeps the future of a plain increment small.
-        Box::pin(call.propose_with_deadline(session, increment)).await?
+        Box::pin(call.propose_with_deadline(session, increment, exact_ttl)).await?
     };
 
     call.member.complete(&mut response.header);

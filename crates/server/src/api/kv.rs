@@ -14,9 +14,10 @@ use quorate_proto::etcdserverpb::{
     TxnResponse, request_op,
 };
 use quorate_replica::sessions::RequestHeader;
+use quorate_state::Request;
 use quorate_store::{RangeCursor, Reader, check};
 
-use super::Responses;
+use super::{Responses, leases};
 use crate::common::Error;
 use crate::limits::responses::{PAIR_BYTES, bytes_of_pairs};
 use crate::member::{Call, LocalMember};
@@ -60,8 +61,21 @@ pub(crate) async fn txn(
     staleness: Option<Duration>,
     request: TxnRequest,
 ) -> Result<TxnResponse, Error> {
+    refuse_extensions(&request)?;
+
     let consistency = Consistency { staleness, is_serializable: is_serializable(&request) };
     read_or_write(call, session, consistency, request).await
+}
+
+/// Rejects quorate's own parts of a transaction in a method that etcd or an older member also has.
+/// Those would ignore some of the parts, so no client may come to rely on that method.
+pub(super) fn refuse_extensions(request: &TxnRequest) -> Result<(), Error> {
+    if request.has_extensions() {
+        let problem = "quorate: this method accepts only etcd's conditions and operations; send \
+                       counters and TTLs to quorate.v1.Transaction/Run";
+        return Err(Error::Invalid(problem.into()));
+    }
+    Ok(())
 }
 
 /// The age of the state that a transaction accepts if it only reads.
@@ -110,9 +124,25 @@ pub(crate) async fn write_txn(
 ) -> Result<TxnResponse, Error> {
     check::txn(&request, call.member.settings.limits)?;
 
-    let mut response = call.propose(session, request).await?;
+    let has_ttls = request.has_ttls();
+    let mut response = propose_txn(call, session, request, has_ttls).await?;
     call.member.complete(&mut response.header);
     Ok(response)
+}
+
+/// Proposes a request with a transaction. If that `has_ttls`, its entry can create leases.
+pub(super) async fn propose_txn<R: Request>(
+    call: &Call,
+    session: Option<RequestHeader>,
+    request: R,
+    has_ttls: bool,
+) -> Result<R::Response, Error> {
+    if !has_ttls {
+        return call.propose(session, request).await;
+    }
+
+    // The box keeps the future of every other transaction small.
+    Box::pin(call.propose_with_leases(session, request, leases::random(call.owner()))).await
 }
 
 /// Discards the history before a revision.
@@ -218,6 +248,9 @@ pub(crate) async fn range_stream(
     let key = request.key.clone();
     let range_end = request.range_end.clone();
     call.authorize_read(Access::Read(&key, &range_end)).await?;
+    if request.revision <= 0 {
+        call.await_expiry(Access::Read(&key, &range_end)).await?;
+    }
 
     let reader = ChunkReader {
         cursor: Some(RangeCursor::new(&call.member.data.reader, request)),
@@ -302,7 +335,12 @@ fn is_serializable_operation(operation: &RequestOp) -> bool {
     match &operation.request {
         Some(request_op::Request::RequestRange(range)) => range.serializable,
         Some(request_op::Request::RequestTxn(txn)) => is_serializable(txn),
-        Some(request_op::Request::RequestPut(_) | request_op::Request::RequestDeleteRange(_))
+        Some(
+            request_op::Request::RequestPut(_)
+            | request_op::Request::RequestExpiringPut(_)
+            | request_op::Request::RequestIncrement(_)
+            | request_op::Request::RequestDeleteRange(_),
+        )
         | None => false,
     }
 }

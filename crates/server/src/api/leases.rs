@@ -49,7 +49,7 @@ pub(crate) async fn grant(
     session: Option<RequestHeader>,
     LeaseGrantRequest { id, ttl }: LeaseGrantRequest,
 ) -> Result<LeaseGrantResponse, Error> {
-    let ttl = granted_ttl(&call.member, ttl);
+    let ttl = raised_ttl(&call.member, ttl);
     let mut response = match id {
         0 => call.propose(session, NewLease { ttl, random: random(call.owner()) }).await?,
         id => call.propose(session, LeaseGrantRequest { id, ttl }).await?,
@@ -72,11 +72,10 @@ pub(crate) async fn grant_with_deadline(
         return Err(Error::Invalid(problem.into()));
     }
 
-    let ttl = granted_ttl(&call.member, ttl);
-    let request = NewLease { ttl, random: random(call.owner()) };
-    let mut response = call.propose_with_deadline(session, request).await?;
+    let request = NewLease { ttl: raised_ttl(&call.member, ttl), random: random(call.owner()) };
+    let mut response = call.propose_with_deadline(session, request, ttl).await?;
 
-    record_grant(&call.member, ttl);
+    record_grant(&call.member, response.ttl);
     call.member.complete(&mut response.header);
     Ok(response)
 }
@@ -90,9 +89,9 @@ pub(crate) async fn grant_for_txn(
 ) -> Result<LeasedTxnResponse, Error> {
     check::txn(&txn, call.member.settings.limits)?;
 
-    let ttl = granted_ttl(&call.member, ttl);
-    let request = LeasedTxn { ttl, txn, random: random(call.owner()) };
-    let response = call.propose_with_deadline(session, request).await?;
+    let random = random(call.owner());
+    let request = LeasedTxn { ttl: raised_ttl(&call.member, ttl), txn, random };
+    let response = call.propose_with_deadline(session, request, ttl).await?;
 
     record_grant(&call.member, ttl);
     Ok(response)
@@ -116,11 +115,16 @@ fn record_grant(member: &LocalMember, ttl: i64) {
     member.telemetry.metrics.lease_ttls.record(Duration::from_secs(ttl.unsigned_abs()));
 }
 
-/// Raises a time to live, in seconds, to at least one and a half election timeouts, as in etcd.
-pub(super) fn granted_ttl(member: &LocalMember, ttl: i64) -> i64 {
-    let duration_min = member.settings.election_timeout * 3 / 2;
-    let seconds_min = duration_min.as_nanos().div_ceil(NANOS_PER_SECOND);
-    ttl.max(seconds_min.try_into().expect("the election timeout is limited"))
+/// Raises a time to live, in seconds, to the minimum that protects renewals.
+pub(super) fn raised_ttl(member: &LocalMember, ttl: i64) -> i64 {
+    ttl.max(renewed_ttl_min(member.settings.election_timeout))
+}
+
+/// Returns the least seconds for a lease that is renewed: one and a half election timeouts, as in
+/// etcd.
+pub(crate) fn renewed_ttl_min(election_timeout: Duration) -> i64 {
+    let seconds = (election_timeout * 3 / 2).as_nanos().div_ceil(NANOS_PER_SECOND);
+    seconds.try_into().expect("the election timeout is limited")
 }
 
 /// Ends a lease, and deletes its keys.
@@ -194,6 +198,7 @@ pub(crate) async fn time_to_live(
     let timers = query(call, &[id], renews).await?;
     let TimerState { mut granted_ttl, mut ttl, .. } = timers[0];
     let exists = granted_ttl > 0;
+    ttl = within_deadline(call, id, ttl).await?;
 
     let mut keys = Vec::new();
     if wants_keys && exists {
@@ -208,6 +213,27 @@ pub(crate) async fn time_to_live(
 
     let header = call.member.current_header();
     Ok(LeaseTimeToLiveResponse { header, id, ttl, granted_ttl, keys })
+}
+
+/// Limits the leader's remaining time of a lease to its deadline. A leader that does not know the
+/// cluster's time yet would start the whole time to live again.
+async fn within_deadline(call: &Call, id: i64, ttl: i64) -> Result<i64, Error> {
+    let member = &call.member;
+    member.in_time(member.lifecycle.has_time_and_revision.wait()).await?;
+
+    let remaining = || {
+        let deadline = member.data.reader.deadline(id)?;
+        Some(deadline.time.saturating_sub(member.clock.now()?).as_secs().cast_signed())
+    };
+
+    // The two clocks round differently, so a difference of one second proves nothing.
+    if remaining().is_none_or(|seconds| ttl <= seconds + 1) {
+        return Ok(ttl);
+    }
+
+    // This member may not have applied the renewal that has removed the deadline.
+    call.linearize().await?;
+    Ok(remaining().map_or(ttl, |seconds| seconds.min(ttl)))
 }
 
 /// Returns the keys of a lease, or `None` if it does not exist. Fails unless the caller may read

@@ -13,6 +13,7 @@ pub(crate) mod leases;
 pub(crate) mod locks;
 pub(crate) mod maintenance;
 pub(crate) mod queue;
+pub(crate) mod transactions;
 pub(crate) mod users;
 pub(crate) mod watch;
 

@@ -31,7 +31,7 @@ use quorate_proto::v1::{
     ExtendRequest, ExtendResponse, LenRequest, LenResponse, ListTopicsRequest, ListTopicsResponse,
     MessageState, NackRequest, NackResponse, PeekRequest, PeekResponse, PurgeRequest,
     PurgeResponse, RedriveRequest, RedriveResponse, TakeRequest, TakeResponse, TakeWaitRequest,
-    Topic, TransactRequest, TransactResponse, UpdateTopicRequest, UpdateTopicResponse,
+    Topic, UpdateTopicRequest, UpdateTopicResponse,
 };
 use quorate_queue::check;
 use quorate_replica::sessions::{RequestHeader, SessionError};
@@ -40,7 +40,6 @@ use quorate_store::Reader;
 use tokio::task::coop::consume_budget;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::kv::{self, Consistency};
 use crate::common::Error;
 use crate::limits::responses::bytes_of_copies;
 use crate::member::Call;
@@ -342,31 +341,6 @@ pub(crate) async fn purge(
 ) -> Result<PurgeResponse, Error> {
     check::purge(&request)?;
     call.propose(session, request).await
-}
-
-/// Changes keys, acknowledges deliveries and appends messages atomically.
-pub(crate) async fn transact(
-    call: &Call,
-    session: Option<RequestHeader>,
-    request: TransactRequest,
-) -> Result<TransactResponse, Error> {
-    // Without operations on topics, this is an ordinary transaction, which may be a read.
-    if request.acks.is_empty() && request.appends.is_empty() {
-        let txn = request.txn.unwrap_or_default();
-        let response = kv::read_or_write(call, session, Consistency::LINEARIZABLE, txn).await?;
-        return Ok(TransactResponse { txn: Some(response), appends: Vec::new() });
-    }
-
-    check::transact(&request)?;
-    if let Some(txn) = &request.txn {
-        quorate_store::check::txn(txn, call.member.settings.limits)?;
-    }
-
-    let mut response = call.propose(session, request).await?;
-    if let Some(txn) = &mut response.txn {
-        call.member.complete(&mut txn.header);
-    }
-    Ok(response)
 }
 
 /// Returns one topic, by a linearizable read.

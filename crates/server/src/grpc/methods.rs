@@ -12,7 +12,9 @@ use std::sync::LazyLock;
 use super::row::{Adapter, Row};
 use super::{keep_alive, metadata, watch};
 use crate::api::maintenance::inspect;
-use crate::api::{cluster, counters, elections, kv, leases, maintenance, queue, users};
+use crate::api::{
+    cluster, counters, elections, kv, leases, maintenance, queue, transactions, users,
+};
 use crate::common::endpoints::Class::{Operator, Plain, Waiting};
 use crate::common::endpoints::Method;
 use crate::common::endpoints::Rule::{Admin, Diagnostic, Login, Optional, User, Watchers};
@@ -33,6 +35,7 @@ const SERVICES: &[(&str, &[Row])] = &[
     ("quorate.v1.Inspect", INSPECT),
     ("quorate.v1.Queue", QUEUE),
     ("quorate.v1.Counter", COUNTER),
+    ("quorate.v1.Transaction", TRANSACTION),
 ];
 
 const KV: &[Row] = &[
@@ -203,7 +206,7 @@ const QUEUE: &[Row] = &[
     Row::new("Purge", User, Data, Plain, |raw| raw.counting(Lists::Purge).write(queue::purge)),
     Row::new("Transact", User, Data, Plain, |raw| {
         let lists = Lists::Transact(raw.call.member.settings.limits);
-        raw.counting(lists).write(queue::transact)
+        raw.counting(lists).write(transactions::run_plain)
     })
     .costly(),
     Row::new("Peek", User, Data, Plain, |raw| raw.unary(queue::peek)),
@@ -212,6 +215,12 @@ const QUEUE: &[Row] = &[
 
 const COUNTER: &[Row] =
     &[Row::new("Increment", User, Data, Plain, |raw| raw.write(counters::increment))];
+
+const TRANSACTION: &[Row] = &[Row::new("Run", User, Data, Plain, |raw| {
+    let lists = Lists::Transact(raw.call.member.settings.limits);
+    raw.counting(lists).write(transactions::run_extended)
+})
+.costly()];
 
 /// The rows of all services, as two lists in the order of [`Method::index`].
 struct Table {

@@ -30,6 +30,14 @@ const SAVED_REPLY_TOO_LARGE: &str = "quorate: the request was applied, but its r
 /// The signal that a write is no longer wanted, although its outcome is still needed.
 pub(crate) type Cancellation = SetOnce<()>;
 
+/// The fields of an [`Entry`] that describe its new leases.
+#[derive(Clone, Copy, Default)]
+struct NewLeases {
+    start_ms: Option<u64>,
+    exact_ttl: Option<i64>,
+    seed: Option<u64>,
+}
+
 impl Call {
     /// Proposes a request and waits until it is applied. In a session, the request is applied at
     /// most once across retries. The caller is checked now, and again in apply. A take needs
@@ -52,30 +60,60 @@ impl Call {
         request: R,
         cancellation: Option<&Cancellation>,
     ) -> impl Future<Output = Result<R::Response, Error>> {
-        self.propose_request(session, request, None, cancellation)
+        self.propose_request(session, request, NewLeases::default(), cancellation)
     }
 
-    /// Like [`Self::propose`], for a request that creates a lease with a generated id. The lease
-    /// gets a deadline, unless the cluster has an older version or no agreed time.
+    /// Like [`Self::propose`], for a request that creates a lease with a generated id. The request
+    /// has the raised time to live, and `exact_ttl` is the one that the client has asked for.
+    ///
+    /// The lease gets a deadline, unless the cluster has an older version or no agreed time.
     pub(crate) async fn propose_with_deadline<R: Request>(
         &self,
         session: Option<RequestHeader>,
         request: R,
+        exact_ttl: i64,
     ) -> Result<R::Response, Error> {
+        let start_ms = self.lease_start_ms().await?;
+
+        let is_exact = self.has_release(Release::V0_6).await? && 0 < exact_ttl;
+        let leases = NewLeases { start_ms, exact_ttl: is_exact.then_some(exact_ttl), seed: None };
+        self.propose_request(session, request, leases, None).await
+    }
+
+    /// Like [`Self::propose`], for a transaction whose operations have times to live. The ids of
+    /// their leases follow from the `seed`.
+    pub(crate) async fn propose_with_leases<R: Request>(
+        &self,
+        session: Option<RequestHeader>,
+        request: R,
+        seed: u64,
+    ) -> Result<R::Response, Error> {
+        let start_ms = self.lease_start_ms().await?;
+
+        let leases = NewLeases { start_ms, exact_ttl: None, seed: Some(seed) };
+        self.propose_request(session, request, leases, None).await
+    }
+
+    /// Returns the time from which the deadline of a new lease counts, if it can have one.
+    async fn lease_start_ms(&self) -> Result<Option<u64>, Error> {
+        let has_deadlines = self.has_release(Release::V0_5).await?;
+        Ok(self.member.clock.now().filter(|_| has_deadlines).map(millis))
+    }
+
+    /// Returns whether the cluster version has `release`, for a request that also works without it.
+    pub(crate) async fn has_release(&self, release: Release) -> Result<bool, Error> {
         // A starting member knows neither the time nor the version.
         let member = &self.member;
         member.in_time(member.lifecycle.has_time_and_revision.wait()).await?;
 
-        let has_deadlines = Release::V0_5 <= member.node.status().cluster_version.release;
-        let lease_start_ms = member.clock.now().filter(|_| has_deadlines).map(millis);
-        self.propose_request(session, request, lease_start_ms, None).await
+        Ok(release <= member.node.status().cluster_version.release)
     }
 
     async fn propose_request<R: Request>(
         &self,
         session: Option<RequestHeader>,
         request: R,
-        lease_start_ms: Option<u64>,
+        leases: NewLeases,
         cancellation: Option<&Cancellation>,
     ) -> Result<R::Response, Error> {
         let bytes = request.size();
@@ -83,8 +121,14 @@ impl Call {
             return Err(Error::TooLarge);
         }
 
-        let saved_bytes_max = session.map(|_| SAVED_BYTES_PREPAID);
-        let entry = Entry { session, saved_bytes_max, lease_start_ms, ..Entry::new(request) };
+        let entry = Entry {
+            session,
+            saved_bytes_max: session.map(|_| SAVED_BYTES_PREPAID),
+            lease_start_ms: leases.start_ms,
+            exact_ttl: leases.exact_ttl,
+            lease_seed: leases.seed,
+            ..Entry::new(request)
+        };
         let reply = self.propose_for_caller(entry, cancellation).await?;
         self.record_load(true, bytes);
 
@@ -103,6 +147,7 @@ impl Call {
         loop {
             let identity = self.authorize(entry.access()).await?;
             entry.principal = identity.map_or(Principal::Anonymous, Principal::User);
+            self.await_expiry_before_write(entry.access()).await?;
 
             let has_compared_clocks = self.member.clock.compared.initialized();
             let reply = match self.propose_with_space(&mut entry, cancellation).await {
@@ -197,7 +242,7 @@ impl LocalMember {
     }
 
     /// Fails unless the cluster version has `release`, so that all members know its operations.
-    async fn require_release(&self, release: Release) -> Result<(), Error> {
+    pub(crate) async fn require_release(&self, release: Release) -> Result<(), Error> {
         if release == Release::FIRST {
             return Ok(());
         }

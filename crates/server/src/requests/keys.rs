@@ -74,13 +74,18 @@ impl Keys {
 
     /// Adds the keys of a transaction's operations, and then those of its comparisons.
     pub(crate) fn add_txn(&mut self, txn: &TxnRequest) {
-        use request_op::Request::{RequestDeleteRange, RequestPut, RequestRange, RequestTxn};
+        use request_op::Request::{
+            RequestDeleteRange, RequestExpiringPut, RequestIncrement, RequestPut, RequestRange,
+            RequestTxn,
+        };
 
         for operation in txn.success.iter().chain(&txn.failure) {
             match &operation.request {
                 Some(RequestRange(range)) => self.add(&range.key, &range.range_end),
                 Some(RequestDeleteRange(range)) => self.add(&range.key, &range.range_end),
                 Some(RequestPut(put)) => self.add(&put.key, &[]),
+                Some(RequestExpiringPut(put)) => self.add(&put.key, &[]),
+                Some(RequestIncrement(increment)) => self.add(&increment.key, &[]),
                 Some(RequestTxn(inner)) => self.add_txn(inner),
                 None => {}
             }

@@ -21,6 +21,7 @@ use tokio::task::JoinSet;
 use super::host::Host;
 use super::watchdog::LoadWatchdog;
 use super::{ServerConfig, ServerError};
+use crate::api::leases;
 use crate::common::security::Security;
 use crate::grpc::methods;
 use crate::limits::memory::Memory;
@@ -65,7 +66,9 @@ pub(super) async fn start_member(
 
     let store = Store::with_value_limits(resources.value_limits());
     let store = store.with_watch_limits(memory.watch_limits());
-    let lessor = store.lessor(config.node.timing.election_timeout);
+    let election_timeout = config.node.timing.election_timeout;
+    let lessor = store.lessor(election_timeout);
+    let lessor = lessor.with_renewed_ttl_min(leases::renewed_ttl_min(election_timeout));
     let lessor = lessor.with_checkpoints(config.member.enable_lease_checkpoints);
 
     // The node owns the state machine, so all handles to it are created first.

@@ -6,21 +6,16 @@ use std::time::Duration;
 use quorate_node::Error as NodeError;
 use quorate_proto::entry::Publish;
 use quorate_state::Entry;
-use tokio::time::{sleep, timeout};
+use tokio::time::sleep;
 
 use super::first_start::{self, AfterRestore};
 use crate::Password;
 use crate::common::Error;
 use crate::member::auth::root;
-use crate::member::timers::RETRY_PAUSE;
 use crate::member::{Call, LocalMember};
 
 /// The pause before retrying to publish this member's attributes.
 const PUBLISH_RETRY_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The longest wait of a start for the end of overdue leases. The leader may lack the cluster's
-/// time, or have millions to end, and neither may keep this member from serving.
-const OVERDUE_WAIT_MAX: Duration = Duration::from_secs(2);
 
 /// Opens the member to clients, and then publishes its attributes whenever they change. The task
 /// ends if the member stops.
@@ -52,9 +47,12 @@ async fn open_to_clients(
     // A write needs the cluster's time. After a restore, a read too needs a revision that no client
     // has seen.
     member.compare_clocks().await;
+
+    // If this member leads, its timers have waited for the cluster's time.
+    member.lease_timers.changed.notify_one();
+
     let revision_max = first_start.as_ref().and_then(AfterRestore::revision_max);
     first_start::bump_revision(member, revision_max).await?;
-    await_overdue_leases(member).await;
     member.lifecycle.has_time_and_revision.set(()).ok();
 
     // Scripts rely on the vote of a member that answers, and may then stop another one.
@@ -78,22 +76,6 @@ async fn open_to_clients(
     member.lifecycle.caught_up.set(()).ok();
 
     Ok(())
-}
-
-/// Waits until the leader has ended the leases whose deadlines passed during an outage. The first
-/// clients would otherwise see their keys, and accept a login code that has long expired.
-async fn await_overdue_leases(member: &LocalMember) {
-    let Some(now) = member.clock.now() else { return };
-
-    // If this member leads, its timers have waited for the cluster's time.
-    member.lease_timers.changed.notify_one();
-
-    let ended = async {
-        while member.data.reader.first_deadline().is_some_and(|deadline| deadline <= now) {
-            sleep(RETRY_PAUSE).await;
-        }
-    };
-    timeout(OVERDUE_WAIT_MAX, ended).await.ok();
 }
 
 /// Returns true if the cluster already knows exactly these attributes of the member.

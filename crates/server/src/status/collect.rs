@@ -52,6 +52,7 @@ pub(super) async fn status(member: &LocalMember, extent: Extent) -> Result<Statu
     let is_current = member.lifecycle.has_caught_up();
     let survey = if is_current { Survey::of(member) } else { Survey::default() };
 
+    let leases = is_current.then(|| member.data.reader.lease_status());
     let mut status = Status {
         role: role(detail.role),
         term: detail.term,
@@ -80,7 +81,8 @@ pub(super) async fn status(member: &LocalMember, extent: Extent) -> Result<Statu
         watchers: watches.watchers,
         slow_watchers: watches.slow_watchers,
         watch_revisions_behind: watches.revisions_behind,
-        leases: is_current.then(|| member.data.reader.lease_status().leases),
+        leases: leases.map(|status| status.leases),
+        empty_leases: leases.map_or(0, |status| status.empty),
 
         upgrade: crate::api::cluster::describe_upgrade(member),
         controls_url: member.settings.dev_urls.as_ref().map(|urls| urls.controls.clone()),

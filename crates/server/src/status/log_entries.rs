@@ -165,17 +165,19 @@ fn describe_transact(transact: &TransactRequest) -> String {
     format!("{keys}; ack {acks}, send {appends}")
 }
 
-/// Describes a transaction. If it has no conditions and begins with a put, the description shows
-/// that put's key. Otherwise it shows the size of the transaction.
+/// Describes a transaction. If it has no conditions and begins by setting a key, the description
+/// shows that key. Otherwise it shows the size of the transaction.
 fn describe_txn(txn: &TxnRequest) -> String {
     let is_plain = txn.compare.is_empty() && txn.failure.is_empty();
     if is_plain
-        && let Some(RequestOp { request: Some(Request::RequestPut(put)) }) = txn.success.first()
+        && let Some(RequestOp { request: Some(first) }) = txn.success.first()
+        && let Some(key) = first.set_key()
     {
-        let key = quote(&put.key);
+        let verb = if let Request::RequestIncrement(_) = first { "increment" } else { "put" };
+        let key = quote(key);
         return match txn.success.len() - 1 {
-            0 => format!("put {key}"),
-            others => format!("put {key} and {others} more"),
+            0 => format!("{verb} {key}"),
+            others => format!("{verb} {key} and {others} more"),
         };
     }
 

@@ -125,6 +125,8 @@ pub struct Status {
     pub watch_revisions_behind: u64,
     /// The number of leases, once the member has caught up.
     pub leases: Option<u64>,
+    /// The number of those that have no keys.
+    pub empty_leases: u64,
     /// The store's revision, once the member has caught up.
     pub revision: Option<i64>,
     /// The revision of the users and roles, if they are enabled.

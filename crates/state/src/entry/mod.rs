@@ -16,6 +16,7 @@ use prost::Message;
 use quorate_auth::{Access, Identity, User, View};
 use quorate_proto::entry::entry::Caller;
 use quorate_proto::entry::{self as proto, Empty, Session};
+use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_queue::Topics;
 use quorate_raft::Index;
 use quorate_replica::Release;
@@ -44,6 +45,12 @@ const TOPICS_TIME_KEY: &[u8] = &[16 << 3, 1];
 
 /// The first bytes of a lease's start: field 17, which is a varint.
 const LEASE_START_KEY: &[u8] = &[17 << 3, 1];
+
+/// The first bytes of the exact time to live: field 18, which is a varint.
+const EXACT_TTL_KEY: &[u8] = &[18 << 3, 1];
+
+/// The first bytes of the leases' seed: field 19, which is a varint.
+const LEASE_SEED_KEY: &[u8] = &[19 << 3, 1];
 
 /// One change to the state. Its subject is in `subject.rs`, its estimates are in `cost.rs` and
 /// `growth.rs`, and its rules for topics are in `jobs.rs`.
@@ -74,6 +81,13 @@ pub struct Entry {
     /// The cluster's time in milliseconds, if the lease that the operation creates has a deadline.
     /// It is no part of the operation, so that a retry is still the same request.
     pub lease_start_ms: Option<u64>,
+    /// The time to live that the client has asked for. It replaces the operation's own, which the
+    /// proposer has raised to a minimum, as 0.5 does: a retry must remain the same request across
+    /// an upgrade. With this field, an increment also gives its time to live to an existing key.
+    pub exact_ttl: Option<i64>,
+    /// The random bits of the ids of the leases that a transaction creates for its operations. Each
+    /// attempt draws new ones.
+    pub lease_seed: Option<u64>,
     /// The change itself.
     pub operation: Operation,
 }
@@ -151,6 +165,8 @@ impl From<Operation> for Entry {
             time: None,
             topics_time_ms: None,
             lease_start_ms: None,
+            exact_ttl: None,
+            lease_seed: None,
             operation,
         }
     }
@@ -173,6 +189,8 @@ impl Entry {
             time: self.time,
             topics_time_ms: self.topics_time_ms,
             lease_start_ms: self.lease_start_ms,
+            exact_ttl: self.exact_ttl,
+            lease_seed: self.lease_seed,
             operation: None,
         };
 
@@ -216,6 +234,8 @@ impl Entry {
             time: entry.time,
             topics_time_ms: entry.topics_time_ms,
             lease_start_ms: entry.lease_start_ms,
+            exact_ttl: entry.exact_ttl,
+            lease_seed: entry.lease_seed,
             operation: entry.operation.ok_or(Error::Malformed)?,
         })
     }
@@ -281,6 +301,10 @@ impl Entry {
     /// the cluster version has that release, because older members would stop at it.
     #[must_use]
     pub fn release(&self) -> Release {
+        let has_extensions = self.txn().is_some_and(TxnRequest::has_extensions);
+        if has_extensions || self.exact_ttl.is_some() || self.lease_seed.is_some() {
+            return Release::V0_6;
+        }
         if self.lease_start_ms.is_some() {
             return Release::V0_5;
         }
@@ -429,6 +453,8 @@ fn split(mut bytes: &[u8]) -> SplitEntry<'_> {
     let time = take_number(&mut bytes, TIME_KEY);
     take_number(&mut bytes, TOPICS_TIME_KEY);
     take_number(&mut bytes, LEASE_START_KEY);
+    take_number(&mut bytes, EXACT_TTL_KEY);
+    take_number(&mut bytes, LEASE_SEED_KEY);
     SplitEntry { time, operation: bytes }
 }
 

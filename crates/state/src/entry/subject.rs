@@ -6,7 +6,7 @@
 use quorate_proto::entry::{AckAndTake, Increment};
 use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::v1::{TakeRequest, TransactRequest};
-use quorate_store::Write;
+use quorate_store::{LeaseSource, Write};
 
 use crate::{Entry, Operation};
 
@@ -175,6 +175,11 @@ impl Entry {
             | Subject::Users
             | Subject::Member => None,
         }
+    }
+
+    /// Returns the facts that the proposer has added for new leases.
+    pub(crate) fn lease_source(&self) -> LeaseSource {
+        LeaseSource { seed: self.lease_seed.unwrap_or(0), start_ms: self.lease_start_ms }
     }
 
     /// Returns the entry's effect on the topics, if it has one.

@@ -31,7 +31,37 @@ fn hex(bytes: &[u8]) -> String {
 
 /// Returns an entry of each kind, with its encoding.
 pub(crate) fn entries() -> Vec<(Entry, &'static str)> {
-    [basic_entries(), job_entries(), entries_of_0_5()].concat()
+    [basic_entries(), job_entries(), entries_of_0_5(), entries_of_0_6()].concat()
+}
+
+/// Returns the entries that need the cluster version 0.6.
+fn entries_of_0_6() -> Vec<(Entry, &'static str)> {
+    use etcd::request_op::Request::{RequestExpiringPut, RequestIncrement};
+
+    let txn_of = |request| {
+        let success = vec![etcd::RequestOp { request: Some(request) }];
+        Entry::new(etcd::TxnRequest { success, ..Default::default() })
+    };
+    let increment = etcd::TxnIncrement { key: "k".into(), by: 2, ttl: 0 };
+    let put = etcd::ExpiringPut { key: "k".into(), value: "v".into(), ttl: 5, prev_kv: true };
+
+    let bounds = etcd::compare::TargetUnion::Counter(etcd::CounterBounds::of(0..=3));
+    let compare = vec![etcd::Compare { target_union: Some(bounds), ..Default::default() }];
+    let txn = Some(etcd::TxnRequest { compare, ..Default::default() });
+
+    let grant = Entry::new(NewLease { ttl: 2, random: 0 });
+    vec![
+        (txn_of(RequestIncrement(increment)), "320a 1208 a20605 0a016b 1002"),
+        (
+            Entry { lease_seed: Some(9), ..txn_of(RequestExpiringPut(put)) },
+            "980109 320f 120d aa060a 0a016b 120176 1805 2001",
+        ),
+        (
+            Entry::new(v1::TransactRequest { txn, ..Default::default() }),
+            "ba030b 0a09 0a07 a20604 0800 1003",
+        ),
+        (Entry { exact_ttl: Some(1), ..grant }, "900101 4a0b 0802 790000000000000000"),
+    ]
 }
 
 /// Returns the entries that need the cluster version 0.5.
@@ -59,6 +89,9 @@ fn no_member_proposes_an_entry_before_its_release() {
     }
     for (entry, _) in entries_of_0_5() {
         assert_eq!(entry.release(), Release::V0_5, "{entry:?}");
+    }
+    for (entry, _) in entries_of_0_6() {
+        assert_eq!(entry.release(), Release::V0_6, "{entry:?}");
     }
 }
 

@@ -19,13 +19,15 @@ use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::etcdserverpb::request_op::Request;
 
 pub use self::defragment::LeaseDefragmentation;
+pub(crate) use self::timers::Margins;
 use self::timers::Timers;
+use crate::Error;
 
 /// The longest time to live in seconds, as in etcd.
 pub const LEASE_TTL_MAX: i64 = 9_000_000_000;
 
 /// The estimated memory of a lease with its timer and its empty set of keys.
-pub(crate) const LEASE_BYTES: u64 = 448;
+pub const LEASE_BYTES: u64 = 448;
 
 /// The estimated memory that a deadline adds to its lease.
 const DEADLINE_BYTES: u64 = 32;
@@ -38,6 +40,8 @@ pub(crate) const ATTACHMENT_BYTES: u64 = 64;
 pub struct LeaseStatus {
     /// The number of leases.
     pub leases: u64,
+    /// The number of leases that have no keys.
+    pub empty: u64,
     /// The applied grants.
     pub granted: u64,
     /// The leases that have ended, including the expired ones.
@@ -94,6 +98,15 @@ impl Lease {
     pub(crate) fn is_shortened(self) -> bool {
         self.remaining < self.ttl || self.deadline_ms.is_some()
     }
+}
+
+/// The facts from which a transaction creates the leases of its expiring keys.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct LeaseSource {
+    /// The random bits of the ids.
+    pub seed: u64,
+    /// The cluster's time at the request, if the leases should have deadlines.
+    pub start_ms: Option<u64>,
 }
 
 /// The properties that a grant requests.
@@ -196,6 +209,13 @@ impl LeaseTable {
         self.leases.get(&id).copied()
     }
 
+    /// Returns the first unused positive id, counted from one that `random` selects.
+    pub(crate) fn free_id(&self, random: u64) -> i64 {
+        let first = (random.cast_signed() & i64::MAX).max(1);
+        let mut ids = (first..=i64::MAX).chain(1..first);
+        ids.find(|id| !self.leases.contains_key(id)).expect("memory limits the leases")
+    }
+
     pub(crate) fn first_deadline(&self) -> Option<Duration> {
         let (deadline_ms, _) = self.by_deadline.first()?;
         Some(Duration::from_millis(deadline_ms.get()))
@@ -261,7 +281,8 @@ pub(crate) struct Leases {
 
 impl Leases {
     pub(crate) fn status(&self) -> LeaseStatus {
-        LeaseStatus { leases: self.table.leases.len() as u64, ..self.counters }
+        let leases = self.table.leases.len() as u64;
+        LeaseStatus { leases, empty: self.table.empty.values().sum(), ..self.counters }
     }
 
     pub(crate) fn grant(&mut self, id: i64, lease: Lease) {
@@ -320,11 +341,15 @@ impl Leases {
     }
 }
 
-/// Returns all positive lease ids, starting at one that `random` selects. The caller uses the first
-/// free one.
-pub(crate) fn ids(random: u64) -> impl Iterator<Item = i64> {
-    let first = (random.cast_signed() & i64::MAX).max(1);
-    (first..=i64::MAX).chain(1..first)
+/// Rejects a time to live that no lease may have. A snapshot with such a lease could not be loaded.
+pub(crate) fn check_ttl(ttl: i64) -> Result<(), Error> {
+    if ttl < 1 {
+        return Err(Error::Malformed);
+    }
+    if LEASE_TTL_MAX < ttl {
+        return Err(Error::LeaseTtlTooLarge);
+    }
+    Ok(())
 }
 
 /// Sets the lease of the puts in the `success` list of a transaction.

@@ -42,6 +42,16 @@ const CHECKPOINT_INTERVAL: Duration = Duration::from_mins(5);
 /// are renewed sooner, and so need no log entry.
 const CHECKPOINT_SECONDS_MIN: i64 = 150;
 
+/// The extra time with which a leader protects the clients that renew their leases.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Margins {
+    /// The time that is added to each inherited lease, so that its client can find the new leader.
+    pub(crate) grace: Duration,
+    /// The least number of seconds that a renewal grants. Only a lease that began with a deadline
+    /// can have a shorter time to live.
+    pub(crate) renewed_ttl_min: i64,
+}
+
 impl Leases {
     /// Extends the timers of the renewed leases as soon as the queries arrive. Otherwise a lease
     /// could expire while its renewal waits for a batch, or for the confirmation of the leadership.
@@ -54,17 +64,18 @@ impl Leases {
     }
 
     /// Answers queries as the leader of `term`, or returns `None` if that leadership has ended. The
-    /// first call in a term starts the timers of all leases, with `grace` as extra time.
+    /// first call in a term starts the timers of all leases.
     pub(crate) fn answer(
         &mut self,
         term: u64,
         now: Duration,
-        grace: Duration,
+        margins: Margins,
         queries: &[TimerQuery],
     ) -> Option<Vec<TimerState>> {
         if self.term < term {
             self.term = term;
-            self.timers = Some(Timers { start: now + grace, ..Timers::default() });
+            let Margins { grace, renewed_ttl_min } = margins;
+            self.timers = Some(Timers { start: now + grace, renewed_ttl_min, ..Timers::default() });
         }
 
         let timers = self.timers.as_mut().filter(|_| self.term == term)?;
@@ -151,6 +162,8 @@ impl Leases {
 pub(crate) struct Timers {
     /// The start of the timers of the inherited leases.
     start: Duration,
+    /// See [`Margins::renewed_ttl_min`].
+    renewed_ttl_min: i64,
     /// The cursor through the inherited leases: the remaining time and the id of the last entry of
     /// [`LeaseTable::by_ttl`] that was found to be due.
     inherited: (i64, i64),
@@ -210,8 +223,10 @@ impl Timers {
         let is_new = self.granted.contains(&id);
 
         if renews {
-            if !is_new {
-                self.extend(id, now + seconds(lease.ttl));
+            let ttl = lease.ttl.max(self.renewed_ttl_min);
+            if !is_new || lease.ttl < ttl {
+                self.granted.remove(&id);
+                self.extend(id, now + seconds(ttl));
             }
 
             // If a deadline or a checkpoint has shortened the lease, or may still do so, refuse the
@@ -221,7 +236,7 @@ impl Timers {
                 self.checkpoints.insert(id, lease.ttl);
                 return refused;
             }
-            return full;
+            return TimerState { granted_ttl: ttl, ttl, is_expiring: false };
         }
         if is_new {
             return full;

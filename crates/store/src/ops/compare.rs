@@ -5,6 +5,9 @@
 //!
 //! As in etcd, an unknown target compares as equal, and an unknown operator always holds. An
 //! operand that does not match the target is treated as zero.
+//!
+//! The comparison of a counter is quorate's own. It takes a missing key for 0, and makes the whole
+//! transaction fail if the value is no integer.
 
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
@@ -18,8 +21,8 @@ use crate::limits::STEP_BYTES;
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
-use crate::ops::loads;
 use crate::ops::work::Work;
+use crate::ops::{counter, loads};
 use crate::shared::ReadContext;
 use crate::shared::load::Loader;
 
@@ -51,6 +54,11 @@ fn holds(
     compare: &Compare,
     work: &mut Option<Work>,
 ) -> Result<bool, Error> {
+    if let Some(bounds) = compare.counter() {
+        let counter = counter::read(context, &compare.key)?;
+        return Ok(bounds.contain(counter.map_or(0, |counter| counter.value)));
+    }
+
     let mut batch = Comparer::scan(context, compare, &compare.key);
     if !batch.has_keys {
         return Ok(holds_for_none(compare));
@@ -110,7 +118,7 @@ fn holds_for_lost(compare: &Compare, stub: &Version) -> Result<bool, Error> {
 
 /// Returns whether a comparison needs the values of its keys.
 pub(crate) fn compares_values(compare: &Compare) -> bool {
-    compare.target == i32::from(CompareTarget::Value)
+    compare.target == i32::from(CompareTarget::Value) || compare.counter().is_some()
 }
 
 /// A visitor that stops at the first key that fails the comparison.
@@ -226,7 +234,8 @@ pub(crate) fn value(compare: &Compare) -> &[u8] {
             TargetUnion::Version(_)
             | TargetUnion::CreateRevision(_)
             | TargetUnion::ModRevision(_)
-            | TargetUnion::Lease(_),
+            | TargetUnion::Lease(_)
+            | TargetUnion::Counter(_),
         )
         | None => &[],
     }

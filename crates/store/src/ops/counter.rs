@@ -1,5 +1,8 @@
 //! Counters, which are keys whose values are decimal integers.
 
+use bytes::Bytes;
+use quorate_proto::etcdserverpb::PutRequest;
+
 use crate::Error;
 use crate::mvcc::version::Version;
 use crate::ops::loads;
@@ -9,12 +12,40 @@ use crate::shared::load::Loader;
 /// The length of the longest counter, `-9223372036854775808`.
 pub const COUNTER_BYTES_MAX: usize = 20;
 
+/// The keys to which an increment gives its time to live.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum TtlTarget {
+    /// Only a key that the increment creates. The entries of the cluster version 0.5 mean this.
+    NewKey,
+    /// Any key that has no lease.
+    KeyWithoutLease,
+}
+
 /// The current state of a counter that exists.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Counter {
     pub(crate) value: i64,
     /// The id of its lease, or 0.
     pub(crate) lease: i64,
+}
+
+/// The result of an addition, which is not stored yet.
+#[derive(Debug)]
+pub(crate) struct Sum {
+    pub(crate) value: i64,
+    /// The put that stores the sum, and keeps the key's lease.
+    pub(crate) put: PutRequest,
+    pub(crate) is_new_key: bool,
+}
+
+/// Adds a number to a counter. A missing key counts as 0.
+pub(crate) fn add(context: &ReadContext<'_>, key: Bytes, by: i64) -> Result<Sum, Error> {
+    let old = read(context, &key)?;
+    let value = old.map_or(0, |old| old.value).checked_add(by).ok_or(Error::Overflow)?;
+
+    let lease = old.map_or(0, |old| old.lease);
+    let put = PutRequest { key, value: value.to_string().into(), lease, ..PutRequest::default() };
+    Ok(Sum { value, put, is_new_key: old.is_none() })
 }
 
 /// Reads a counter. Returns `None` if the key is missing.

@@ -3,21 +3,25 @@
 //! **Invariant:** only [`Plan::checked`] selects the branches of a transaction. Reads, apply and
 //! the [prefetch](crate::reader::prefetch) all use it, so a write has the same bound everywhere.
 
+use std::borrow::Cow;
 use std::convert::Infallible;
 use std::ops::ControlFlow;
 
 use quorate_proto::etcdserverpb::request_op::Request;
-use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, TxnRequest};
+use quorate_proto::etcdserverpb::{
+    DeleteRangeRequest, ExpiringPut, PutRequest, RangeRequest, TxnIncrement, TxnRequest,
+};
 
 use crate::Error;
+use crate::lease::check_ttl;
 use crate::limits::REPEATED_PAIRS_MAX;
 use crate::mvcc::leaf::Visitor;
 use crate::mvcc::span::Span;
 use crate::mvcc::version::Version;
-use crate::ops::compare;
 use crate::ops::range::{is_get, limit, sorting};
 use crate::ops::work::{Puts, Work, WorkLimit, deleted_keys_max};
 use crate::ops::write::{check_ignore_flags, check_lease};
+use crate::ops::{compare, counter};
 use crate::shared::ReadContext;
 
 /// The branch that the comparisons of a transaction selected. `txn.rs` executes it.
@@ -29,11 +33,38 @@ pub(crate) struct Plan<'r> {
 /// One operation of a [`Plan`].
 pub(crate) enum Step<'r> {
     Range(&'r RangeRequest),
-    Put(&'r PutRequest),
+    Put(Put<'r>),
     DeleteRange(&'r DeleteRangeRequest),
     Txn(Plan<'r>),
     /// An empty operation, which has an empty response.
     Nothing,
+}
+
+/// A step that sets a key: a put, or an increment whose sum is known.
+pub(crate) struct Put<'r> {
+    pub(crate) request: Cow<'r, PutRequest>,
+    /// The time to live of the new lease that the key gets.
+    pub(super) ttl: Option<i64>,
+    /// The sum, if the step is an increment.
+    pub(super) sum: Option<i64>,
+}
+
+impl<'r> Put<'r> {
+    fn plain(request: &'r PutRequest) -> Self {
+        Self { request: Cow::Borrowed(request), ttl: None, sum: None }
+    }
+
+    fn expiring(request: &ExpiringPut) -> Self {
+        Self { request: Cow::Owned(request.to_put(0)), ttl: Some(request.ttl), sum: None }
+    }
+
+    fn increment(context: &ReadContext<'_>, request: &TxnIncrement) -> Result<Self, Error> {
+        let sum = counter::add(context, request.key.clone(), request.by)?;
+        let needs_lease = request.ttl != 0 && sum.put.lease == 0;
+
+        let ttl = needs_lease.then_some(request.ttl);
+        Ok(Self { request: Cow::Owned(sum.put), ttl, sum: Some(sum.value) })
+    }
 }
 
 impl<'r> Plan<'r> {
@@ -68,7 +99,11 @@ impl<'r> Plan<'r> {
         for op in ops {
             steps.push(match &op.request {
                 Some(Request::RequestRange(request)) => Step::Range(request),
-                Some(Request::RequestPut(request)) => Step::Put(request),
+                Some(Request::RequestPut(request)) => Step::Put(Put::plain(request)),
+                Some(Request::RequestExpiringPut(request)) => Step::Put(Put::expiring(request)),
+                Some(Request::RequestIncrement(request)) => {
+                    Step::Put(Put::increment(context, request)?)
+                }
                 Some(Request::RequestDeleteRange(request)) => Step::DeleteRange(request),
                 Some(Request::RequestTxn(request)) => Step::Txn(Self::new(context, request, work)?),
                 None => Step::Nothing,
@@ -81,14 +116,38 @@ impl<'r> Plan<'r> {
     /// checked before the reads.
     fn check(&self, context: &ReadContext<'_>) -> Result<(), Error> {
         self.for_each(&mut |step| {
-            let Step::Put(request) = step else { return Ok(()) };
+            let Step::Put(Put { request, ttl, .. }) = step else { return Ok(()) };
             check_ignore_flags(&context.shared.read(), context.status.revision, request)?;
-            check_lease(&context.shared.read(), request)
+            check_lease(&context.shared.read(), request)?;
+            ttl.map_or(Ok(()), check_ttl)
         })?;
+        self.check_increments()?;
 
         self.for_each(&mut |step| {
             let Step::Range(request) = step else { return Ok(()) };
             check_range(context, request)
+        })
+    }
+
+    /// Rejects an increment of a key that the plan also deletes, because its sum would include the
+    /// deleted number. As in etcd, the check of a request overlooks some of those conflicts.
+    fn check_increments(&self) -> Result<(), Error> {
+        let mut keys = self.select(|step| {
+            let Step::Put(Put { request, sum: Some(_), .. }) = step else { return None };
+            Some(&request.key[..])
+        });
+        keys.sort_unstable();
+
+        self.for_each(&mut |step| {
+            let Step::DeleteRange(deletion) = step else { return Ok(()) };
+            let span = Span::new(&deletion.key, &deletion.range_end);
+            let first = keys.get(keys.partition_point(|key| *key < span.start));
+
+            if first.is_some_and(|key| span.reaches(key)) {
+                Err(Error::DuplicateKey)
+            } else {
+                Ok(())
+            }
         })
     }
 
@@ -104,7 +163,7 @@ impl<'r> Plan<'r> {
                 let puts = puts.get_or_insert_with(|| self.puts());
                 work.add_range(context, request, puts, deleted_keys)
             }
-            Step::Put(request) => work.add_put(context, request),
+            Step::Put(put) => work.add_put(context, &put.request),
             Step::DeleteRange(request) => {
                 deleted_keys += deleted_keys_max(context, request);
                 work.add_deletion(request)
@@ -150,15 +209,15 @@ impl<'r> Plan<'r> {
     }
 
     /// Returns the puts, including nested ones.
-    fn puts(&self) -> Puts<'r> {
+    fn puts(&self) -> Puts<'_> {
         Puts::new(self.select(|step| {
-            let Step::Put(request) = step else { return None };
-            Some(*request)
+            let Step::Put(put) = step else { return None };
+            Some(&*put.request)
         }))
     }
 
     /// Collects the results of `pick` for all operations, including nested ones.
-    fn select<T>(&self, pick: impl Fn(&Step<'r>) -> Option<T>) -> Vec<T> {
+    fn select<'p, T>(&'p self, pick: impl Fn(&'p Step<'r>) -> Option<T>) -> Vec<T> {
         let mut picked = Vec::new();
         let Ok(()) = self.for_each::<Infallible>(&mut |step| {
             picked.extend(pick(step));
@@ -168,9 +227,9 @@ impl<'r> Plan<'r> {
     }
 
     /// Calls `visit` for each operation, including nested ones, until it fails.
-    pub(crate) fn for_each<E>(
-        &self,
-        visit: &mut impl FnMut(&Step<'r>) -> Result<(), E>,
+    pub(crate) fn for_each<'p, E>(
+        &'p self,
+        visit: &mut impl FnMut(&'p Step<'r>) -> Result<(), E>,
     ) -> Result<(), E> {
         self.steps.iter().try_for_each(|step| {
             if let Step::Txn(plan) = step { plan.for_each(visit) } else { visit(step) }

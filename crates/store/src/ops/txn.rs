@@ -2,7 +2,7 @@
 //!
 //! A transaction runs in three steps:
 //!
-//! 1. Make a [`Plan`], which selects, validates and counts the operations.
+//! 1. Make a [`Plan`], which selects, validates and counts the operations, and computes the sums.
 //! 2. Load the values that `ignore_value` copies.
 //! 3. Execute the operations.
 //!
@@ -10,17 +10,19 @@
 //! with the same result on every member.
 
 use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::RwLockWriteGuard;
 
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
     PutRequest, PutResponse, RangeRequest, RangeResponse, RequestOp, ResponseHeader, ResponseOp,
-    TxnRequest, TxnResponse,
+    TxnIncrementResponse, TxnRequest, TxnResponse,
 };
 
+use crate::lease::{LeaseSource, Terms};
 use crate::mvcc::version::Version;
-use crate::ops::plan::{Plan, Step};
+use crate::ops::plan::{Plan, Put, Step};
 use crate::ops::range::{SizeLimit, header, limit, range};
 use crate::ops::work::WorkLimit;
 use crate::ops::write::{Change, delete_range, put, put_response};
@@ -37,7 +39,13 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
     let is_read = |op: &RequestOp| match &op.request {
         Some(Request::RequestRange(_)) => true,
         Some(Request::RequestTxn(inner)) => is_read_only(inner),
-        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
+        Some(
+            Request::RequestPut(_)
+            | Request::RequestExpiringPut(_)
+            | Request::RequestIncrement(_)
+            | Request::RequestDeleteRange(_),
+        )
+        | None => false,
     };
     request.success.iter().chain(&request.failure).all(is_read)
 }
@@ -47,7 +55,9 @@ pub fn is_read_only(request: &TxnRequest) -> bool {
 #[must_use]
 pub fn is_short_txn(request: &TxnRequest) -> bool {
     let is_single = |op: &RequestOp| match &op.request {
-        Some(Request::RequestPut(_)) => true,
+        Some(
+            Request::RequestPut(_) | Request::RequestExpiringPut(_) | Request::RequestIncrement(_),
+        ) => true,
         Some(Request::RequestRange(range)) => range.range_end.is_empty(),
         Some(Request::RequestDeleteRange(delete)) => delete.range_end.is_empty(),
         Some(Request::RequestTxn(_)) | None => false,
@@ -83,6 +93,7 @@ pub(crate) fn apply(
     change: &mut Change<'_>,
     request: &TxnRequest,
     work_limit: WorkLimit,
+    source: LeaseSource,
 ) -> Result<TxnResponse, Error> {
     shared.activity.txns.add(1);
     let plan = Plan::checked(&change.context(shared), request, work_limit)?;
@@ -90,11 +101,12 @@ pub(crate) fn apply(
     // Load the values that `ignore_value` copies before changing anything. A load can fail, and a
     // change cannot be undone.
     plan.for_each(&mut |step| match step {
-        Step::Put(request) => change.load_kept(request),
+        Step::Put(put) => change.load_kept(&put.request),
         Step::Range(_) | Step::DeleteRange(_) | Step::Txn(_) | Step::Nothing => Ok(()),
     })?;
 
-    let response = plan.apply(&mut Writer::new(shared), change).expect("the plan was checked");
+    let mut writer = Writer::new(shared, source);
+    let response = plan.apply(&mut writer, change).expect("the plan was checked");
     Ok(TxnResponse { header: header(change.visible_status().revision), ..response })
 }
 
@@ -127,7 +139,7 @@ impl<'r> Plan<'r> {
                 let shared = writer.unlock();
                 Ok(Some(Response::ResponseRange(range_in_change(shared, change, request)?)))
             }
-            Step::Put(request) => Ok(Some(Response::ResponsePut(writer.put(change, request)))),
+            Step::Put(put) => Ok(Some(writer.run(change, put)?)),
             Step::DeleteRange(request) => {
                 let shared = writer.unlock();
                 Ok(Some(Response::ResponseDeleteRange(delete_range(shared, change, request))))
@@ -160,11 +172,46 @@ struct Writer<'s> {
     versions: Option<RwLockWriteGuard<'s, Versions>>,
     /// The number of puts since the lock was acquired.
     puts: usize,
+    /// The source of the next new lease.
+    source: LeaseSource,
+    /// The ids of the new leases, by their time to live.
+    leases: BTreeMap<i64, i64>,
 }
 
 impl<'s> Writer<'s> {
-    fn new(shared: &'s Shared) -> Self {
-        Self { shared, versions: None, puts: 0 }
+    fn new(shared: &'s Shared, source: LeaseSource) -> Self {
+        Self { shared, versions: None, puts: 0, source, leases: BTreeMap::new() }
+    }
+
+    fn run(&mut self, change: &mut Change<'_>, step: &Put<'_>) -> Result<Response, Error> {
+        let mut request = Cow::Borrowed(&*step.request);
+        if let Some(ttl) = step.ttl {
+            request.to_mut().lease = self.lease_for(change, ttl)?;
+        }
+
+        let response = self.put(change, &request);
+        Ok(match step.sum {
+            Some(value) => Response::ResponseIncrement(TxnIncrementResponse { value }),
+            None => Response::ResponsePut(response),
+        })
+    }
+
+    /// Returns the transaction's lease with this time to live. Only a put that runs creates one,
+    /// so a branch that is not taken leaves no lease behind.
+    fn lease_for(&mut self, change: &mut Change<'_>, ttl: i64) -> Result<i64, Error> {
+        if let Some(&id) = self.leases.get(&ttl) {
+            return Ok(id);
+        }
+
+        let versions = self.versions.get_or_insert_with(|| self.shared.write());
+        let id = versions.leases.table.free_id(self.source.seed);
+        let terms = Terms { ttl, needs_keys: true, start_ms: self.source.start_ms };
+        change.grant(versions, id, terms)?;
+
+        // The next search begins here, so that it need not pass the ids of this transaction.
+        self.source.seed = id.cast_unsigned();
+        self.leases.insert(ttl, id);
+        Ok(id)
     }
 
     fn put(&mut self, change: &mut Change<'_>, request: &PutRequest) -> PutResponse {

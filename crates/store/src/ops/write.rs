@@ -14,7 +14,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::KeyValue;
 
 use crate::hash::StateHash;
-use crate::lease::{Attachment, LeaseTable};
+use crate::lease::{Attachment, Lease, LeaseTable, Terms, check_ttl};
 use crate::limits::STEP_BYTES;
 use crate::mvcc::history::Position;
 use crate::mvcc::leaf::Visitor;
@@ -140,6 +140,16 @@ impl<'c> Change<'c> {
         Status { revision, ..self.status }
     }
 
+    /// Creates a lease for the keys of this command.
+    pub(crate) fn grant(
+        &mut self,
+        versions: &mut Versions,
+        id: i64,
+        terms: Terms,
+    ) -> Result<(), Error> {
+        grant(versions, self.hash, id, terms)
+    }
+
     /// Makes the changes visible to readers.
     pub(crate) fn publish(self, versions: &mut Versions) {
         versions.status = self.visible_status();
@@ -210,6 +220,41 @@ impl<'c> Change<'c> {
             self.status.usage_live += Usage::of(new.key_bytes(), new);
         }
     }
+}
+
+/// Creates a lease. The caller must then publish the new `hash`.
+pub(crate) fn grant(
+    versions: &mut Versions,
+    hash: &mut StateHash,
+    id: i64,
+    terms: Terms,
+) -> Result<(), Error> {
+    let Terms { ttl, needs_keys, .. } = terms;
+
+    // The id 0 means that a key has no lease.
+    if id == 0 {
+        return Err(Error::Malformed);
+    }
+    check_ttl(ttl)?;
+    if versions.leases.table.get(id).is_some() {
+        return Err(Error::LeaseExists);
+    }
+
+    hash.grant(id, ttl);
+    if needs_keys {
+        hash.needs_keys(id);
+    }
+    let deadline_ms = terms.deadline_ms();
+    if let Some(deadline_ms) = deadline_ms {
+        hash.deadline(id, deadline_ms.get());
+    }
+
+    // Use the state hash as the lease's generation, which each expiry must repeat. Otherwise a
+    // late expiry could end a new lease that reuses the id.
+    let generation = hash.value();
+    let lease = Lease { ttl, remaining: ttl, deadline_ms, generation, needs_keys, user: None };
+    versions.leases.grant(id, lease);
+    Ok(())
 }
 
 /// Ends a lease that exists only for its keys, if it has none left. Returns whether it has ended.

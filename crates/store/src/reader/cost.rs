@@ -303,6 +303,11 @@ impl Reader {
         let of_op = |op: &RequestOp| match &op.request {
             Some(Request::RequestRange(request)) => self.cost_of_read(request, path),
             Some(Request::RequestPut(request)) => self.cost_of_put(request),
+            Some(Request::RequestExpiringPut(request)) => self.cost_of_put(&request.to_put(0)),
+            // An increment loads no value that is longer than a number.
+            Some(Request::RequestIncrement(request)) => {
+                self.cost_of_put(&PutRequest { key: request.key.clone(), ..PutRequest::default() })
+            }
             Some(Request::RequestDeleteRange(request)) => self.cost_of_delete_range(request),
             Some(Request::RequestTxn(request)) => {
                 // Charge each nested response like a pair. Nesting allows thousands of responses,
@@ -361,7 +366,11 @@ impl OperationCounts {
     fn add_txn(&mut self, txn: &TxnRequest) {
         for operation in txn.success.iter().chain(&txn.failure) {
             match &operation.request {
-                Some(Request::RequestPut(_)) => self.puts += 1,
+                Some(
+                    Request::RequestPut(_)
+                    | Request::RequestExpiringPut(_)
+                    | Request::RequestIncrement(_),
+                ) => self.puts += 1,
                 Some(Request::RequestRange(range)) => self.ranges += usize::from(!is_get(range)),
                 Some(Request::RequestTxn(nested)) => self.add_txn(nested),
                 Some(Request::RequestDeleteRange(_)) | None => {}

@@ -2,11 +2,11 @@
 
 pub(crate) mod cost;
 pub(crate) mod cursor;
+pub(crate) mod overdue;
 pub(crate) mod prefetch;
 
 use std::ops::Bound;
 use std::sync::Arc;
-use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::request_op::Request;
@@ -25,7 +25,7 @@ use crate::{
 /// A handle that reads a store from any thread while commands are applied.
 ///
 /// Its estimates of a [`Cost`](crate::Cost) are in `reader/cost.rs`. The methods that prepare a
-/// write are in `reader/prefetch.rs`.
+/// write are in `reader/prefetch.rs`, and those about deadlines in `reader/overdue.rs`.
 #[derive(Clone, Debug)]
 pub struct Reader {
     shared: Arc<Shared>,
@@ -225,11 +225,6 @@ impl Reader {
         self.watches.lock().lags()
     }
 
-    /// Returns the earliest deadline of any lease, as the cluster's time since 1970.
-    pub fn first_deadline(&self) -> Option<Duration> {
-        self.shared.read().leases.table.first_deadline()
-    }
-
     /// Returns the ids of all leases, in ascending order.
     pub fn leases(&self) -> Vec<i64> {
         let mut ids = Vec::new();
@@ -360,7 +355,13 @@ fn has_sort_of_old_values(txn: &TxnRequest) -> bool {
     txn.success.iter().chain(&txn.failure).any(|operation| match &operation.request {
         Some(Request::RequestRange(range)) => sorts_old_values(range),
         Some(Request::RequestTxn(nested)) => has_sort_of_old_values(nested),
-        Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
+        Some(
+            Request::RequestPut(_)
+            | Request::RequestExpiringPut(_)
+            | Request::RequestIncrement(_)
+            | Request::RequestDeleteRange(_),
+        )
+        | None => false,
     })
 }
 

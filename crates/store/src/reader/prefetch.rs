@@ -86,6 +86,8 @@ impl<'r> Use<'r> {
         match operation.request.as_ref()? {
             Request::RequestRange(range) => Self::of_range(range),
             Request::RequestPut(put) => Self::of_put(put),
+            Request::RequestExpiringPut(put) => put.prev_kv.then(|| Self::new(&put.key, b"")),
+            Request::RequestIncrement(increment) => Some(Self::new(&increment.key, b"")),
             Request::RequestDeleteRange(deletion) => Self::of_deletion(deletion),
             Request::RequestTxn(_) => None,
         }
@@ -144,7 +146,13 @@ impl Reader {
         let sorts_stored_values = |operation: &RequestOp| match &operation.request {
             Some(Request::RequestRange(range)) => sorts_values(range) && self.has_files(),
             Some(Request::RequestTxn(nested)) => self.orders_stored_values(nested),
-            Some(Request::RequestPut(_) | Request::RequestDeleteRange(_)) | None => false,
+            Some(
+                Request::RequestPut(_)
+                | Request::RequestExpiringPut(_)
+                | Request::RequestIncrement(_)
+                | Request::RequestDeleteRange(_),
+            )
+            | None => false,
         };
 
         self.compares_stored_values(txn)
@@ -236,10 +244,10 @@ impl<'a> Prefetch<'a> {
                 self.load(old.filter(may_be_counter).as_slice())?;
             }
             Write::Txn(txn) => {
-                // Building the plan evaluates the comparisons, which loads the compared values.
+                // Building the plan loads the compared values and the counters.
                 let plan = Plan::checked(&self.context, txn, work_limit)?;
                 plan.for_each(&mut |step| match step {
-                    Step::Put(put) => self.on_put(put),
+                    Step::Put(put) => self.on_put(&put.request),
                     Step::DeleteRange(deletion) => self.on_deletion(deletion),
                     Step::Range(range) => self.on_range(range),
                     Step::Txn(_) | Step::Nothing => Ok(()),

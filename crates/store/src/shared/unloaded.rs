@@ -71,7 +71,12 @@ impl HasPairs for TxnResponse {
                 Some(Response::ResponseRange(range)) => range.for_each_pair(visit),
                 Some(Response::ResponseTxn(txn)) => txn.for_each_pair(visit),
                 // Skip the pairs of writes, whose values are always loaded.
-                Some(Response::ResponsePut(_) | Response::ResponseDeleteRange(_)) | None => {}
+                Some(
+                    Response::ResponsePut(_)
+                    | Response::ResponseIncrement(_)
+                    | Response::ResponseDeleteRange(_),
+                )
+                | None => {}
             }
         }
     }

@@ -20,18 +20,19 @@ use quorate_proto::lessor::{Expiry, LeaseCheckpoint};
 use quorate_proto::v1::{IncrementRequest, IncrementResponse};
 
 use crate::hash::StateHash;
-use crate::lease::{self, LEASE_TTL_MAX, Lease, Terms, set_lease};
+use crate::lease::{LeaseSource, Terms, set_lease};
 use crate::lessor::Lessor;
 use crate::limits::NUMBER_MAX;
 use crate::mvcc::history::History;
 use crate::mvcc::tree::Tree;
 use crate::mvcc::version::Version;
+use crate::ops::counter::{self, Sum, TtlTarget};
 use crate::ops::range::header;
+use crate::ops::txn;
 use crate::ops::write::{
-    Change, check_ignore_flags, check_lease, delete_range, maybe_end_unused, put, put_response,
-    revoke,
+    Change, check_ignore_flags, check_lease, delete_range, grant, maybe_end_unused, put,
+    put_response, revoke,
 };
-use crate::ops::{counter, txn};
 use crate::shared::compact::Compactor;
 use crate::shared::{Holder, Keys, ReadContext, Shared, Status};
 use crate::snapshot::budget::MemoryBudget;
@@ -131,8 +132,9 @@ impl Store {
         Ok(response)
     }
 
-    /// Adds a number to a key, as a put of the sum. A missing key counts as 0, and gets a new lease
-    /// if the request has a time to live. `start_ms` is as in [`Self::new_lease`].
+    /// Adds a number to a key, as a put of the sum. A missing key counts as 0. If the request has a
+    /// time to live, a key of the kind `target` gets a new lease. `start_ms` is as in
+    /// [`Self::new_lease`].
     ///
     /// # Errors
     /// Fails if the value is no integer or is unreadable, if the sum overflows, or like
@@ -141,31 +143,26 @@ impl Store {
         &mut self,
         increment: Increment,
         start_ms: Option<u64>,
+        target: TtlTarget,
     ) -> Result<IncrementResponse, Error> {
         let Increment { request: IncrementRequest { key, by, ttl }, random } = increment;
 
         let status = self.status();
         let context = ReadContext { shared: &self.shared, status, pin: None, interrupt: None };
-        let old = counter::read(&context, &key)?;
-        let value = old.map_or(0, |old| old.value).checked_add(by).ok_or(Error::Overflow)?;
+        let Sum { value, mut put, is_new_key } = counter::add(&context, key, by)?;
 
         // The lease is granted after the checks, so that a failed increment leaves none behind.
-        let mut new_lease = 0;
-        if old.is_none() && ttl != 0 {
+        let is_target = match target {
+            TtlTarget::NewKey => is_new_key,
+            TtlTarget::KeyWithoutLease => put.lease == 0,
+        };
+        if is_target && ttl != 0 {
             let terms = Terms { ttl, needs_keys: true, start_ms };
-            new_lease = self.grant(self.free_lease_id(random), terms)?.id;
+            put.lease = self.grant(self.free_lease_id(random), terms)?.id;
         }
 
-        let put = PutRequest {
-            key,
-            value: value.to_string().into(),
-            lease: new_lease,
-            ignore_lease: old.is_some(),
-            ..PutRequest::default()
-        };
         let header = self.put(&put, ReplyMode::NoReply)?.header;
-
-        Ok(IncrementResponse { header, value, lease: old.map_or(new_lease, |old| old.lease) })
+        Ok(IncrementResponse { header, value, lease: put.lease })
     }
 
     /// Deletes a range of keys.
@@ -213,9 +210,24 @@ impl Store {
         pairs_max: usize,
         work_limit: WorkLimit,
     ) -> Result<TxnResponse, Error> {
+        self.txn_with_leases(request, pairs_max, work_limit, LeaseSource::default())
+    }
+
+    /// Applies a transaction like [`txn_within`](Self::txn_within), and creates the leases of its
+    /// expiring keys from `source`. Each of them exists only while it has keys.
+    ///
+    /// # Errors
+    /// Fails like [`txn_within`](Self::txn_within).
+    pub fn txn_with_leases(
+        &mut self,
+        request: &TxnRequest,
+        pairs_max: usize,
+        work_limit: WorkLimit,
+        source: LeaseSource,
+    ) -> Result<TxnResponse, Error> {
         let mut change = Change::new(&self.shared, self.status(), &mut self.hash);
         change.pairs_left = pairs_max;
-        let response = txn::apply(&self.shared, &mut change, request, work_limit)?;
+        let response = txn::apply(&self.shared, &mut change, request, work_limit, source)?;
         change.publish(&mut self.shared.write());
         Ok(response)
     }
@@ -569,46 +581,16 @@ impl Store {
     }
 
     fn free_lease_id(&self, random: u64) -> i64 {
-        let versions = self.shared.read();
-        let id = lease::ids(random).find(|id| versions.leases.table.get(*id).is_none());
-        id.expect("memory limits the leases")
+        self.shared.read().leases.table.free_id(random)
     }
 
     fn grant(&mut self, id: i64, terms: Terms) -> Result<LeaseGrantResponse, Error> {
-        let Terms { ttl, needs_keys, .. } = terms;
-
-        // Reject the id 0, which means that a key has no lease, and a time to live below one
-        // second. A snapshot with such a lease could not be loaded.
-        if id == 0 || ttl < 1 {
-            return Err(Error::Malformed);
-        }
-        if LEASE_TTL_MAX < ttl {
-            return Err(Error::LeaseTtlTooLarge);
-        }
-
         let mut versions = self.shared.write();
-        if versions.leases.table.get(id).is_some() {
-            return Err(Error::LeaseExists);
-        }
-
-        self.hash.grant(id, ttl);
-        if needs_keys {
-            self.hash.needs_keys(id);
-        }
-        let deadline_ms = terms.deadline_ms();
-        if let Some(deadline_ms) = deadline_ms {
-            self.hash.deadline(id, deadline_ms.get());
-        }
+        grant(&mut versions, &mut self.hash, id, terms)?;
         versions.hash = self.hash;
 
-        // Use the state hash as the lease's generation, which each expiry must repeat. Otherwise a
-        // late expiry could end a new lease that reuses the id.
-        let generation = self.hash.value();
-        let lease = Lease { ttl, remaining: ttl, deadline_ms, generation, needs_keys, user: None };
-        versions.leases.grant(id, lease);
-
         let header = header(versions.status.revision);
-        Ok(LeaseGrantResponse { header, id, ttl, error: String::new() })
+        Ok(LeaseGrantResponse { header, id, ttl: terms.ttl, error: String::new() })
     }
 
     fn compact_to(&mut self, revision: i64) {

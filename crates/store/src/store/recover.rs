@@ -117,8 +117,14 @@ impl Recovery {
         for operation in txn.success.iter().chain(&txn.failure) {
             match &operation.request {
                 Some(Request::RequestPut(put)) => self.try_value(&put.key, &put.value)?,
+                Some(Request::RequestExpiringPut(put)) => self.try_value(&put.key, &put.value)?,
                 Some(Request::RequestTxn(nested)) => self.search_txn(nested)?,
-                Some(Request::RequestRange(_) | Request::RequestDeleteRange(_)) | None => {}
+                Some(
+                    Request::RequestRange(_)
+                    | Request::RequestIncrement(_)
+                    | Request::RequestDeleteRange(_),
+                )
+                | None => {}
             }
         }
         Ok(())

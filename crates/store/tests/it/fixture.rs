@@ -246,6 +246,7 @@ pub(crate) fn revisions(response: &TxnResponse) -> Vec<i64> {
         Response::ResponsePut(response) => revision(&response.header),
         Response::ResponseDeleteRange(response) => revision(&response.header),
         Response::ResponseTxn(response) => revision(&response.header),
+        Response::ResponseIncrement(_) => panic!("an increment has no header"),
     };
     response.responses.iter().map(|response| of(response.response.as_ref().unwrap())).collect()
 }

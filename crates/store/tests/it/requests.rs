@@ -170,7 +170,7 @@ fn compare() -> impl Strategy<Value = Compare> {
                 Some(TargetUnion::Version(_)) | None => 0,
                 Some(TargetUnion::CreateRevision(_)) => 1,
                 Some(TargetUnion::ModRevision(_)) => 2,
-                Some(TargetUnion::Value(_)) => 3,
+                Some(TargetUnion::Value(_) | TargetUnion::Counter(_)) => 3,
                 Some(TargetUnion::Lease(_)) => 4,
             };
             let target = target.unwrap_or(fitting);

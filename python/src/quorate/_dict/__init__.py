@@ -7,7 +7,9 @@ from .._cluster import Cluster, Endpoints, connect
 from .._queue.transactions import marks_jobs
 from .._runtime.blocking import run
 from ..codecs import Codec, named
-from .store import NO_PAIRS, RAISE, Entry, Span, Store, Transaction, Ttl, fence_of, ttl_of
+from .entry import Entry
+from .store import RAISE, Span, Store, fence_of, ttl_of
+from .transaction import NO_PAIRS, Committed, Transaction, Ttl
 
 # A program that only reads and writes single keys needs none of these modules.
 lazy from .._handles import refuse_copy, restore, state_of
@@ -200,14 +202,13 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
     def increment(self, key: str, by: int = 1, *, ttl: float | None = None) -> int:
         """Atomically adds ``by`` to a key whose value is a decimal integer, and returns the sum.
 
-        A missing key counts as 0, and then expires after ``ttl`` seconds. An existing key keeps
-        its expiry. Any other value, or a sum beyond 64 bits, raises :class:`Refused` with the
-        ``kind`` ``"NotAnInteger"`` or ``"Overflow"``.
+        A missing key counts as 0. A key without an expiry gets one of ``ttl`` seconds, and any
+        other keeps its own. Another value, or a sum beyond 64 bits, raises :class:`Refused` with
+        the ``kind`` ``"NotAnInteger"`` or ``"Overflow"``.
 
-        A fenced view raises :class:`TypeError`.
+        A fenced view raises :class:`TypeError`, and counts with :meth:`transact` instead.
 
-        A counter is stored as decimal text, so a custom codec must store integers in that way. To
-        reset a counter, delete it, because an assignment would remove its expiry.
+        A counter is stored as decimal text, so a custom codec must store integers in that way.
         """
         return run(self._store.increment(key, by, _ttl(ttl)))
 
@@ -347,26 +348,34 @@ class DistDict[V = Any, Missing = Never](MutableMapping[str, V]):
         *,
         if_revisions: Mapping[str, int | None] = {},
         if_values: Mapping[str, V] = {},
+        at_least: Mapping[str, int] = {},
+        at_most: Mapping[str, int] = {},
         set: Mapping[str, V] = NO_PAIRS,
+        increment: Mapping[str, int] = {},
         delete: Iterable[str] = (),
         ack: Iterable[Delivery[Any]] = (),
         send: Iterable[Send] = (),
         ttl: _Ttl = None,
         keep_ttl: bool = False,
-    ) -> int | None:
+    ) -> Committed | None:
         """Atomically changes keys, acknowledges jobs and sends messages, if all conditions hold.
 
         - ``if_revisions``: the required :attr:`Entry.revision` of keys. ``None`` means missing.
         - ``if_values``: the required values of keys, which are compared after decoding.
+        - ``at_least``, ``at_most``: the bounds of counters. A missing key counts as 0.
+        - ``increment``: the numbers to add to counters, which keep their expiry. If a counter holds
+          no integer, or if a sum overflows, the call raises :class:`Refused`.
         - ``ack``: deliveries. If one is no longer valid, the call raises :class:`DeliveryLost`.
         - ``send``: results of :meth:`Queue.message`.
         - ``ttl``: the lifetime of all keys in ``set``, as in :meth:`set`.
         - ``keep_ttl``: each key in ``set`` keeps its expiry. If the conditions hold, and one of
           those keys is missing, the call raises :class:`KeyError`.
 
-        Returns the revision after the transaction, or ``None`` if a condition failed.
+        Returns ``None`` if a condition failed. Otherwise it returns the revision after the
+        transaction, as an integer whose attribute ``sums`` has the new values of the counters.
         """
-        txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl), keep_ttl)
+        conditions = if_revisions, if_values, at_least, at_most
+        txn = Transaction(*conditions, set, increment, delete, ack, send, _ttl(ttl), keep_ttl)
         return run(self._store.transact(txn))
 
     def popitem(self) -> tuple[str, V]:

@@ -1,7 +1,7 @@
 """The reading of any number of keys at one revision.
 
-A transaction reads many keys at once, but only at the latest revision. The first transaction
-therefore fixes the revision, and a later one counts only for the keys that are unchanged since.
+The first transaction fixes the revision, and the later ones read at it. A member of 0.5 reads only
+the latest revision, so its answer counts only for the keys that are unchanged since.
 """
 
 import base64
@@ -25,12 +25,19 @@ async def lookup(
     """Returns those of the keys that exist. ``read_at`` reads one key at a past revision."""
     found: dict[str, Fields] = {}
     revision: int | None = None
+    can_read_past = True
     count_max = KEYS_MAX
     start = 0
     while start < len(keys):
         batch = keys[start : start + count_max]
-        body = {"then": [{"get": key_field(key)} for key in batch]}
+        past = {"revision": revision} if revision and can_read_past else {}
+        body = {"then": [{"get": {**key_field(key), **past}} for key in batch]}
         answer = await client.call("POST", "/txn", query={"encoding": "text"}, body=body)
+
+        # The member lacks the field, or has compacted the revision. Unchanged keys still count.
+        if past and answer.status != 200 and answer.kind in (None, "Compacted"):
+            can_read_past = False
+            continue
         if answer.status != 200:
             error = explain(answer, "use a shorter key")
             if len(batch) == 1 or not may_fit_in_parts(error):
@@ -38,15 +45,15 @@ async def lookup(
             count_max = len(batch) // 2
             continue
 
-        latest: int = answer.body["revision"]
+        answered_at: int = past.get("revision", answer.body["revision"])
         if revision is None:
-            revision = latest
+            revision = answered_at
 
         for key, result in zip(batch, answer.body["results"], strict=True):
             fields = result["pairs"][0] if result["pairs"] else None
 
-            # A missing key may have been deleted as late as the latest revision.
-            changed_at = latest if fields is None else fields["revision"]
+            # A missing key may have been deleted as late as the revision of the answer.
+            changed_at = answered_at if fields is None else fields["revision"]
             if changed_at > revision:
                 fields = await read_at(key, revision)
             if fields is not None:

@@ -2,7 +2,6 @@
 
 from collections.abc import AsyncIterable, Iterable, Iterator, Mapping
 from enum import Enum
-from types import MappingProxyType
 from typing import Any, NamedTuple, cast
 
 from .. import _arguments, _pairs
@@ -11,27 +10,30 @@ from .._runtime import whole_seconds
 from ..codecs import BYTES, JSON, TEXT, Codec
 from ..errors import LockLost, QuorateError
 from . import counter
+from .entry import Entry, checked_revision
+from .transaction import (
+    NO_PAIRS,
+    Committed,
+    Encoder,
+    Transaction,
+    Ttl,
+    pair_fields,
+    send_fields,
+    with_lease,
+)
 
 # A program that only reads and writes single keys needs none of these modules.
 lazy import contextlib
 lazy from .._batches import Loader
-lazy from .._locks.lease import LeaseCore, grant_lease
+lazy from .._locks.lease import grant_lease
 lazy from .._mirror.core import Listener, MirrorCore
-lazy from .._queue.messages import Delivery, Send, milliseconds
 lazy from .._queue.topic import refusal
 lazy from .._queue.transactions import record_outcome
 lazy from .._refusals import SPLIT, explain
 lazy from .._registration import RegistrationCore
 lazy from .._watch import WatchCore
-lazy from .lookup import KEYS_MAX, Fields, key_field, lookup
+lazy from .lookup import KEYS_MAX, Fields, lookup
 lazy from .updates import pairs_of, split, take_atomic
-
-#: The lifetime of a key: whole seconds, a lease, or no limit.
-type Ttl = int | LeaseCore | None
-
-# A named tuple evaluates its annotations, which would load the queue without these aliases.
-type _Jobs = Iterable[Delivery[Any]]
-type _Messages = Iterable[Send]
 
 #: The longest path of a request that a member accepts.
 _PATH_LENGTH_MAX = 65_534
@@ -50,42 +52,6 @@ class _Token(Enum):
 
 
 RAISE = _Token.RAISE
-#: The default of a transaction's ``set``, which differs from a result that happens to be empty.
-NO_PAIRS: Mapping[str, Any] = MappingProxyType({})
-
-
-class Entry[V]:
-    """A value, and the revision that set it."""
-
-    __slots__ = ("revision", "value")
-
-    def __init__(self, value: V, revision: int) -> None:
-        self.value = value
-        self.revision = revision
-
-    def __repr__(self) -> str:
-        return f"Entry({self.value!r}, revision={self.revision})"
-
-    def __eq__(self, other: object) -> bool:
-        if not isinstance(other, Entry):
-            return NotImplemented
-        return bool(self.value == other.value) and self.revision == other.revision
-
-    __hash__ = None  # type: ignore[assignment]
-
-
-class Transaction(NamedTuple):
-    """The arguments of :meth:`DistDict.transact`."""
-
-    if_revisions: Mapping[str, int | None]
-    if_values: Mapping[str, Any]
-    set: Mapping[str, Any]
-    delete: Iterable[str]
-    #: A list, because ``marks_jobs`` has checked it.
-    ack: _Jobs
-    send: _Messages
-    ttl: Ttl
-    keep_ttl: bool
 
 
 class Span(NamedTuple):
@@ -150,7 +116,7 @@ class Store[V]:
 
     async def set(self, key: str, value: V, ttl: Ttl, keep_ttl: bool) -> None:
         if keep_ttl:
-            await self.transact(Transaction({}, {}, {key: value}, (), (), (), ttl, keep_ttl))
+            await self.transact(Transaction(set={key: value}, ttl=ttl, keep_ttl=True))
         elif (registration := self._registration_of(key)) and ttl is None and not self._fence:
             await registration.set(value)
         else:
@@ -160,8 +126,8 @@ class Store[V]:
     async def increment(self, key: str, by: int, ttl: Ttl) -> int:
         if self._fence:
             raise TypeError(
-                "the cluster cannot fence an increment; in a fenced view, read the key and use "
-                "compare_and_set"
+                "the cluster fences only a transaction's increment; in a fenced view, use "
+                "transact(increment={key: by})"
             )
         if ttl is not None and not isinstance(ttl, int):
             raise TypeError(
@@ -202,14 +168,14 @@ class Store[V]:
         self, key: str, value: V, revision: int | None, ttl: Ttl, keep_ttl: bool
     ) -> int | None:
         if revision is not None:
-            revision = _revision("revision", revision)
+            revision = checked_revision("revision", revision)
         if keep_ttl:
             if revision is None:
                 raise ValueError(
                     "the revision None requires a missing key, and 'keep_ttl' an existing "
                     "one; pass 'ttl' to create the key"
                 )
-            txn = Transaction({key: revision}, {}, {key: value}, (), (), (), ttl, keep_ttl)
+            txn = Transaction({key: revision}, set={key: value}, ttl=ttl, keep_ttl=True)
             return await self.transact(txn)
 
         self._check_unregistered(key)
@@ -280,7 +246,7 @@ class Store[V]:
             pairs = [pair async for pair in pairs]
         await self._put_all([self._encode_pair(pair) for pair in pairs])
 
-    async def transact(self, txn: Transaction) -> int | None:
+    async def transact(self, txn: Transaction) -> Committed | None:
         return await record_outcome(txn.ack, self._transact_with_ttl(txn))
 
     async def popitem(self) -> tuple[str, V]:
@@ -362,23 +328,26 @@ class Store[V]:
             answer = await self._write("PUT", "/kv", {"encoding": encoding}, body)
         else:
             # Only a transaction can name a key in base64.
-            puts = [{"put": _pair_fields(key, value)} for key, value in values.items()]
+            puts = [{"put": pair_fields(key, value)} for key, value in values.items()]
             answer = await self._write("POST", "/txn", {"encoding": "base64"}, {"then": puts})
 
         if answer.status != 200:
             raise explain(answer, SPLIT if len(values) > 1 else _SMALLER_VALUE)
 
-    async def _transact_with_ttl(self, txn: Transaction) -> int | None:
+    async def _transact_with_ttl(self, txn: Transaction) -> Committed | None:
         # The body comes first, so that an invalid argument leaves no lease behind.
         body = await self._prepare(txn)
         if txn.ttl is None or not txn.set:
-            return await self._transact(txn, body)
+            return await self._transact(txn, body, {"keep_ttl": "true"} if txn.keep_ttl else {})
         if not isinstance(txn.ttl, int):
-            return await self._transact(txn, _with_lease(body, txn.ttl.id))
+            return await self._transact(txn, with_lease(body, txn.ttl.id), {})
+        if await self.client.has_version_0_6():
+            return await self._transact(txn, body, {"ttl": str(txn.ttl)})
 
+        # Until an upgrade is finalized, the keys need a lease of their own.
         lease = (await grant_lease(self.client, txn.ttl, has_deadline=True)).body["lease"]
         try:
-            revision = await self._transact(txn, _with_lease(body, lease))
+            revision = await self._transact(txn, with_lease(body, lease), {})
         except QuorateError as error:
             # After any other error, the lease may have the keys, so it must stay.
             if is_refusal(error):
@@ -406,33 +375,22 @@ class Store[V]:
 
     async def _prepare(self, txn: Transaction) -> dict[str, Any]:
         """Returns the body of a transaction, and creates the topics of its messages."""
-        _arguments.keys("delete", txn.delete)
-        for name in "if_revisions", "if_values", "set":
-            if not hasattr(getattr(txn, name), "items"):
-                raise TypeError(f"{name!r} must be a mapping, such as {name}={{key: ...}}")
-        if not isinstance(txn.send, Iterable):
-            raise TypeError("'send' must be a collection, such as send=[queue.message(...)]")
-        if txn.ttl is not None and txn.set is NO_PAIRS:
-            raise TypeError(
-                "'ttl' applies only to the keys in 'set', so nothing would expire; pass those "
-                "keys, or let messages expire with Queue.configure(max_age=...)"
-            )
-        if txn.keep_ttl and txn.set is NO_PAIRS:
-            raise TypeError("'keep_ttl' applies only to the keys in 'set'; pass those keys")
-        if txn.keep_ttl and txn.ttl is not None:
-            raise TypeError("'keep_ttl' keeps the expiry, and 'ttl' replaces it; pass one of them")
-
+        txn.check()
+        if txn.counters():
+            counter.check_codec(self.codec)
         if not txn.keep_ttl:
             for key in txn.set:
                 self._check_unregistered(key)
 
-        body = {"if": self._conditions(txn), "then": self._operations(txn)}
+        encoder = Encoder(self._full, self.codec)
+        values = {key: self.codec.write(value) for key, value in txn.if_values.items()}
+        body = {"if": encoder.conditions(txn, values), "then": encoder.operations(txn)}
 
         deliveries = list(txn.ack)
         if deliveries:
             body["ack"] = [{"topic": job.topic, "delivery": job.number} for job in deliveries]
         messages = list(txn.send)
-        if sends := [_send(message) for message in messages]:
+        if sends := [send_fields(message) for message in messages]:
             body["send"] = sends
 
         for message in messages:
@@ -440,17 +398,21 @@ class Store[V]:
                 await message._open()
         return body
 
-    async def _transact(self, txn: Transaction, body: dict[str, Any]) -> int | None:
-        query = {"encoding": "base64"}
-        if txn.keep_ttl:
-            query["keep_ttl"] = "true"
+    async def _transact(
+        self, txn: Transaction, body: dict[str, Any], expiry: Mapping[str, str]
+    ) -> Committed | None:
+        if txn.counters() and not await self.client.has_version_0_6():
+            raise counter.needs_upgrade()
 
+        query = {"encoding": "base64", **expiry}
         answer = await self._write("POST", "/txn", query, body)
         while answer.body.get("succeeded") is False and await self._respell_values(txn, body):
             answer = await self._write("POST", "/txn", query, body)
 
         if answer.kind == "KeyNotFound":
             raise await self._first_missing(list(txn.set))
+        if answer.kind in counter.FAILURES:
+            raise counter.txn_refusal(answer, [self._full(key) for key in txn.counters()])
         if answer.status != 200:
             is_about_topics = "send" in body or ("ack" in body and answer.status != 507)
             fix = "split the transaction, or use update or put_many with atomic=False"
@@ -458,7 +420,7 @@ class Store[V]:
         if not answer.body["succeeded"]:
             return None
 
-        revision = int(answer.body["revision"])
+        revision = txn.result(answer.body)
         for key, value in txn.set.items():
             if registration := self._registration_of(key):
                 registration.on_written(self.codec.write(value), revision)
@@ -474,38 +436,17 @@ class Store[V]:
             return False
 
         stored = await self._lookup(txn.if_values)
-        conditions = self._revision_conditions(txn)
+        values = {}
         for key, value in txn.if_values.items():
             data = _pairs.raw(stored[key], "value") if key in stored else None
             if data is None or not self.codec._is_form_of(data, value):
                 return False
-            conditions.append(_pair_fields(self._full(key), data))
+            values[key] = data
 
+        conditions = Encoder(self._full, self.codec).conditions(txn, values)
         has_changed: bool = conditions != body["if"]
         body["if"] = conditions
         return has_changed
-
-    def _conditions(self, txn: Transaction) -> list[dict[str, Any]]:
-        conditions = self._revision_conditions(txn)
-        for key, value in txn.if_values.items():
-            conditions.append(_pair_fields(self._full(key), self.codec.write(value)))
-        return conditions
-
-    def _revision_conditions(self, txn: Transaction) -> list[dict[str, Any]]:
-        conditions = []
-        for key, revision in txn.if_revisions.items():
-            required = _revision("if_revisions", revision) if revision else 0
-            conditions.append({**self._key(key), "revision": required})
-        return conditions
-
-    def _operations(self, txn: Transaction) -> list[dict[str, Any]]:
-        operations = [{"delete": self._key(key)} for key in txn.delete]
-        for key, value in txn.set.items():
-            operations.append({"put": _pair_fields(self._full(key), self.codec.write(value))})
-        return operations
-
-    def _key(self, key: str) -> dict[str, Any]:
-        return key_field(self._full(key))
 
     def _full(self, key: str) -> str:
         if not isinstance(key, str):
@@ -611,20 +552,8 @@ def fence_of(lock: Any) -> Mapping[str, str]:
     return cast(Mapping[str, str], core.fence())
 
 
-def _revision(name: str, revision: int) -> int:
-    if isinstance(revision, Entry):
-        raise TypeError(f"{name!r} needs an int, not an Entry; pass entry.revision")
-    if revision == 0:
-        raise ValueError("no key has the revision 0; pass None to require a missing key")
-    return _arguments.integer(name, revision, 1)
-
-
 def _pair_size(pair: tuple[str, bytes]) -> int:
     return len(pair[0]) + len(pair[1])
-
-
-def _pair_fields(key: str, value: bytes) -> dict[str, Any]:
-    return {**key_field(key), "value": _pairs.in_base64(value)}
 
 
 def _is_utf8(text: str) -> bool:
@@ -633,23 +562,3 @@ def _is_utf8(text: str) -> bool:
     except UnicodeEncodeError:
         return False
     return True
-
-
-def _with_lease(body: dict[str, Any], lease: str) -> dict[str, Any]:
-    """Attaches each put of a transaction to a lease."""
-    for operation in body["then"]:
-        if "put" in operation:
-            operation["put"]["lease"] = lease
-    return body
-
-
-def _send(message: Send) -> dict[str, Any]:
-    if not isinstance(message, Send):
-        raise TypeError("'send' must be a collection of results of Queue.message")
-    if message._error is not None:
-        raise message._error
-
-    fields: dict[str, Any] = {"topic": message.topic, "message": _pairs.in_base64(message.data)}
-    if message.delay:
-        fields["delay_ms"] = milliseconds("delay", message.delay)
-    return fields

@@ -43,9 +43,9 @@ def marks_jobs[Method: Callable[..., Any]](transact: Method) -> Method:
     return cast(Method, call)
 
 
-async def record_outcome(
-    jobs: Iterable[Delivery[Any]], transaction: Awaitable[int | None]
-) -> int | None:
+async def record_outcome[T](
+    jobs: Iterable[Delivery[Any]], transaction: Awaitable[T | None]
+) -> T | None:
     """Runs the transaction that acknowledges ``jobs``, and returns its result."""
     # This record stays after a cancellation.
     _record(jobs, TransactionFailure("its outcome is unknown", is_definite=False))

@@ -3,7 +3,9 @@
 from collections.abc import AsyncIterator, Callable, Iterable, Mapping
 from typing import Any, Literal, Never, cast, overload
 
-from .._dict.store import NO_PAIRS, RAISE, Entry, Span, Store, Transaction, Ttl, fence_of, ttl_of
+from .._dict.entry import Entry
+from .._dict.store import RAISE, Span, Store, fence_of, ttl_of
+from .._dict.transaction import NO_PAIRS, Committed, Transaction, Ttl
 from .._queue.transactions import marks_jobs
 from ..codecs import Codec, named
 from ._base import ClusterUser, Endpoints
@@ -214,18 +216,22 @@ class DistDict[V = Any](ClusterUser):
         *,
         if_revisions: Mapping[str, int | None] = {},
         if_values: Mapping[str, V] = {},
+        at_least: Mapping[str, int] = {},
+        at_most: Mapping[str, int] = {},
         set: Mapping[str, V] = NO_PAIRS,
+        increment: Mapping[str, int] = {},
         delete: Iterable[str] = (),
         ack: Iterable[Delivery[Any]] = (),
         send: Iterable[Send] = (),
         ttl: _Ttl = None,
         keep_ttl: bool = False,
-    ) -> int | None:
+    ) -> Committed | None:
         """Atomically changes keys, acknowledges jobs and sends messages, if all conditions hold.
 
         :meth:`quorate.DistDict.transact` has the details.
         """
-        txn = Transaction(if_revisions, if_values, set, delete, ack, send, _ttl(ttl), keep_ttl)
+        conditions = if_revisions, if_values, at_least, at_most
+        txn = Transaction(*conditions, set, increment, delete, ack, send, _ttl(ttl), keep_ttl)
         return await self._store.transact(txn)
 
     async def clear(self, *, prefix: str | None = None) -> None:

@@ -135,7 +135,7 @@ impl Run<'_> {
         }
         self.wait_for_state(str::is_empty).await?;
 
-        // Each later brief key has a deadline.
+        // Each later brief key has an exact time to live.
         self.wait_for_services("a key to expire", |counts| counts.expired_keys).await?;
         Ok(format!("the cluster version rose from {old} to {new}"))
     }

@@ -2,6 +2,8 @@
 //!
 //! They use the real client, whose sessions must make each retry count once. Its timeout outlasts
 //! every fault, so the outcome of each increment is known, and the sums must be exact.
+//!
+//! Half of the increments are a part of a transaction, which needs the cluster version 0.6.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -9,9 +11,13 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
-use quorate_client::{Choice, Client, Options};
-use quorate_proto::v1::IncrementRequest;
-use quorate_proto::v1::counter_client::CounterClient;
+use quorate_client::message::ResponseHeader;
+use quorate_client::message::response_op::Response;
+use quorate_client::{Choice, Client, Condition, Error, Operation, Options, PutOptions, Txn};
+use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{RequestOp, TxnIncrement, TxnRequest};
+use quorate_proto::v1::TransactRequest;
+use quorate_proto::v1::transaction_client::TransactionClient;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Status};
@@ -26,6 +32,10 @@ const PREFIX: &str = "side/counters";
 
 /// The key of the increments that a member must refuse.
 const REFUSED: &str = "side/refused";
+
+/// The key that each transaction also sets, with a time to live that outlasts the run.
+const RECEIPT: &str = "side/receipt";
+const TTL: i64 = 7 * 24 * 3600;
 
 /// The numbers of the counters and of their clients.
 const COUNTERS: usize = 2;
@@ -49,7 +59,7 @@ pub(crate) struct Counters {
 /// The state of the clients.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub(crate) enum Counting {
-    /// The upgrade is not finalized, so each increment must fail.
+    /// The upgrade is not finalized, so each increment in a transaction must fail.
     Refused,
     #[default]
     Allowed,
@@ -109,13 +119,16 @@ impl Load {
         Ok(())
     }
 
-    /// Sends one increment before the finalization. Returns true if `member` has refused it for
-    /// that reason, and false if a fault has disturbed it.
+    /// Sends an increment in a transaction before the finalization. Returns true if `member` has
+    /// refused it for that reason, and false if a fault has disturbed it.
     pub(crate) async fn refuses_increment(&self, member: usize) -> Result<bool> {
-        let mut client = CounterClient::new(self.connections[member].clone());
-        let request = IncrementRequest { key: REFUSED.into(), by: 1, ttl: 0 };
+        let increment = TxnIncrement { key: REFUSED.into(), by: 1, ttl: 0 };
+        let success = vec![RequestOp { request: Some(Request::RequestIncrement(increment)) }];
+        let txn = Some(TxnRequest { success, ..TxnRequest::default() });
+        let request = TransactRequest { txn, ..TransactRequest::default() };
 
-        match timeout(REQUEST_TIMEOUT, client.increment(request)).await {
+        let mut client = TransactionClient::new(self.connections[member].clone());
+        match timeout(REQUEST_TIMEOUT, client.run(request)).await {
             Ok(Ok(_)) => bail!("an increment has succeeded before the upgrade was finalized"),
             Ok(Err(status)) if asks_to_finalize(&status) => Ok(true),
             Ok(Err(status)) if is_final(&status) => {
@@ -147,8 +160,16 @@ impl Load {
         let known = tallies.borrow()[number].highest();
         let by = fastrand::i64(1..1000);
 
-        let response = match client.increment(format!("{PREFIX}/{number}"), by).await {
-            Ok(response) => response,
+        let key = format!("{PREFIX}/{number}");
+        let is_in_txn = fastrand::bool();
+        let added = if is_in_txn {
+            add_in_txn(client, key, known, by).await
+        } else {
+            add(client, key, by).await
+        };
+
+        let Added { header, sum } = match added {
+            Ok(added) => added,
             Err(error) if error.is_outcome_unknown() => return Err(error.into()),
             // The client promises that nothing was added, and the sums will show if that is false.
             Err(error) => {
@@ -157,14 +178,40 @@ impl Load {
             }
         };
         ensure!(
-            phase.get() != Counting::Refused,
+            !is_in_txn || phase.get() != Counting::Refused,
             "an increment has succeeded before the upgrade was finalized"
         );
 
-        let header = response.header.context("a response has no header")?;
+        let sum = sum.with_context(|| format!("a transaction has not seen the sum {known}"))?;
+        let header = header.context("a response has no header")?;
         self.history.borrow_mut().side_revisions.insert(header.revision);
-        tallies.borrow_mut()[number].record(Increment { known, by, sum: response.value })
+        tallies.borrow_mut()[number].record(Increment { known, by, sum })
     }
+}
+
+/// The response to an increment.
+struct Added {
+    header: Option<ResponseHeader>,
+    /// The sum, unless a condition was false.
+    sum: Option<i64>,
+}
+
+async fn add(client: &Client, key: String, by: i64) -> Result<Added, Error> {
+    let ttl = if fastrand::bool() { TTL } else { 0 };
+    let response = client.increment_with_ttl(key, by, ttl).await?;
+    Ok(Added { header: response.header, sum: Some(response.value) })
+}
+
+/// Adds to a counter if it has reached a `known` sum, as it must.
+async fn add_in_txn(client: &Client, key: String, known: i64, by: i64) -> Result<Added, Error> {
+    let receipt = Operation::put(RECEIPT, "", PutOptions::new().ttl(TTL));
+    let txn = Txn::new().when([Condition::at_least(key.clone(), known)]);
+    let mut response = client.txn(txn.and_then([receipt, Operation::increment(key, by)])).await?;
+
+    let last = response.responses.pop().and_then(|operation| operation.response);
+    let sum =
+        if let Some(Response::ResponseIncrement(sum)) = last { Some(sum.value) } else { None };
+    Ok(Added { header: response.header, sum })
 }
 
 fn asks_to_finalize(status: &Status) -> bool {

@@ -1,6 +1,6 @@
 //! The keys with a TTL, which an upgrade writes with both binaries and both cluster versions.
 //!
-//! Each asks for a deadline. Until the upgrade is finalized, it must get an ordinary lease instead.
+//! Each asks for a deadline, whose entry gains a field once the upgrade is finalized.
 
 use std::rc::Rc;
 use std::time::{Duration, Instant};

@@ -114,6 +114,7 @@ const TABLE: &[Row] = &[
     ("Len",                  NO_PATH,                           ANY_SIZE,  len),
     ("DeleteTopic",          NO_PATH,                           ANY_SIZE,  delete_topic),
     ("Increment",            NO_PATH,                           ANY_SIZE,  increment),
+    ("Run",                  NO_PATH,                           ANY_SIZE,  txns::extended_shapes),
 ];
 
 /// The methods whose calls may wait for other clients.

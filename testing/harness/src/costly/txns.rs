@@ -3,6 +3,8 @@
 //! The transactions are valid with the default of `--max-txn-ops`. The longest lists of all their
 //! levels have at most 128 elements in total.
 
+use std::cell::Cell;
+
 use fastrand::Rng;
 use prost::Message;
 use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
@@ -11,7 +13,8 @@ use quorate_proto::etcdserverpb::request_op::Request::{
     self, RequestDeleteRange, RequestPut, RequestRange, RequestTxn,
 };
 use quorate_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    Compare, CounterBounds, DeleteRangeRequest, ExpiringPut, PutRequest, RangeRequest, RequestOp,
+    TxnIncrement, TxnRequest,
 };
 use quorate_proto::v1::{AppendRequest, TransactRequest};
 
@@ -127,6 +130,31 @@ pub(super) fn transact_shapes(generator: Generator<'_>) -> Vec<Shape> {
         shapes.push(with_send(name, wide(repeat(generator, RequestRange(read)))));
     }
     shapes
+}
+
+/// Returns the requests for `Run` whose cost is in the operations that etcd lacks.
+pub(super) fn extended_shapes(generator: Generator<'_>) -> Vec<Shape> {
+    // Each time to live needs a lease of its own.
+    let next_ttl = Cell::new(3600);
+    let expiring = |key: String| {
+        let ttl = next_ttl.replace(next_ttl.get() + 1);
+        Request::RequestExpiringPut(ExpiringPut { key: key.into(), ttl, ..Default::default() })
+    };
+    let increment = |key: String| {
+        Request::RequestIncrement(TxnIncrement { key: (key + "#").into(), by: 1, ttl: 0 })
+    };
+
+    let target_union = Some(TargetUnion::Counter(CounterBounds::of(0..)));
+    let key = format!("{TENANT}counter").into();
+    let comparison = Compare { key, target_union, ..Compare::default() };
+
+    let shape =
+        |name, txn| Shape::new(name, &TransactRequest { txn: Some(txn), ..Default::default() });
+    vec![
+        shape("many leases", wide(distinct(generator, expiring))),
+        shape("many increments", wide(distinct(generator, increment))),
+        shape("many counters", compare_often(generator, comparison)),
+    ]
 }
 
 /// Returns conditions that hold for every key, so that none of them ends the evaluation early.

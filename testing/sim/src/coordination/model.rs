@@ -384,7 +384,11 @@ impl Model {
                 Request::RequestRange(range) => {
                     answer.pairs.extend(self.range(&range.key, &range.range_end));
                 }
-                Request::RequestTxn(_) => unreachable!("no client nests transactions"),
+                Request::RequestTxn(_)
+                | Request::RequestExpiringPut(_)
+                | Request::RequestIncrement(_) => {
+                    unreachable!("only the standard workload sends {request:?}")
+                }
             }
         }
 

@@ -34,7 +34,8 @@ versions, which a compaction frees. Only the keys that you may read are included
 line has the keys, the live bytes, the history bytes and the prefix.
 
 Without a prefix, the largest topics follow the total of the keys. Each has its messages, and its
-part of the quota. A last line on stderr divides the usage of the whole quota into its parts.";
+part of the quota. A last line on stderr divides the usage of the whole quota into its parts, and
+counts the leases without keys.";
 
 const TOP_EXAMPLES: &str = "\
 Examples:
@@ -85,13 +86,18 @@ impl Du {
 }
 
 fn describe_quota(quota: QuotaUsage) -> String {
-    let QuotaUsage { limit, live, history, topics, other, is_disk } = quota;
+    let QuotaUsage { limit, live, history, topics, other, is_disk, empty_leases } = quota;
     let name = if is_disk { "Quota of stored data" } else { "Quota of memory" };
     let used = live.saturating_add(history).saturating_add(topics).saturating_add(other);
 
+    let leases = match empty_leases {
+        0 => String::new(),
+        1 => " 1 lease has no keys.".to_owned(),
+        count => format!(" {count} leases have no keys."),
+    };
     format!(
         "{name}: {} of {} are used: {} by keys, leases and users, {} by the history, {} by topics, \
-         and {} by sessions and overhead.",
+         and {} by sessions and overhead.{leases}",
         size(used),
         size(limit),
         size(live),
@@ -139,6 +145,7 @@ fn quota_json(quota: QuotaUsage) -> Object {
         .field("historyBytes", quota.history)
         .field("topicsBytes", quota.topics)
         .field("otherBytes", quota.other)
+        .field("emptyLeases", quota.empty_leases)
 }
 
 /// A row of `du`, with the name that is printed for it.

@@ -33,7 +33,7 @@ pub(crate) struct Increment {
     #[arg(default_value_t = 1, allow_negative_numbers = true, value_parser = parse_by)]
     by: i64,
 
-    /// If the key is missing, create it with this time to live, in seconds or with a unit
+    /// If the key has no expiry yet, give it this time to live, in seconds or with a unit
     #[arg(long, value_parser = argument::parse_ttl)]
     ttl: Option<i64>,
 }

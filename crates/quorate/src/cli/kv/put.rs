@@ -87,7 +87,7 @@ impl Put {
             None => read_value(session, &key)?,
         };
 
-        let mut options = self.lease_options(session).await?;
+        let mut options = self.lease_options();
         if self.prev_kv {
             options = options.prev_kv();
         }
@@ -101,7 +101,7 @@ impl Put {
         let object = if json == "-" { input::text("the object")? } else { json.into() };
         let pairs = parse(object.as_bytes())?;
 
-        let options = self.lease_options(session).await?;
+        let options = self.lease_options();
         let puts =
             pairs.into_iter().map(|(key, value)| Operation::put(key, value, options.clone()));
 
@@ -109,18 +109,16 @@ impl Put {
         session.print(&AllDone { response })
     }
 
-    /// Returns the options that attach a key to the lease. For `--ttl`, it grants the lease.
-    async fn lease_options(&self, session: &Session) -> Result<PutOptions, Failure> {
+    /// Returns the options that decide when a key expires.
+    fn lease_options(&self) -> PutOptions {
         if self.keep_ttl {
-            return Ok(PutOptions::new().keep_ttl());
+            return PutOptions::new().keep_ttl();
         }
 
-        let lease = match self.ttl {
-            Some(ttl) => session.client.lease_grant_with_deadline(ttl).await?.id,
-            None => self.lease.unwrap_or(0),
-        };
-
-        Ok(PutOptions::new().lease(lease))
+        match self.ttl {
+            Some(ttl) => PutOptions::new().ttl(ttl),
+            None => PutOptions::new().lease(self.lease.unwrap_or(0)),
+        }
     }
 }
 

@@ -66,6 +66,9 @@ owner Redrive - {"topic":"$"}
 owner Purge - {"topic":"$","all":true}
 owner Transact - {"txn":{"compare":[{"key":"$/k"}]}}
 owner Transact - {"appends":[{"topic":"shop","messages":["m"]},{"topic":"$","messages":["m"]}]}
+owner Run - {"txn":{"compare":[{"key":"$/n","counter":{"min":0}}]}}
+owner Run - {"txn":{"success":[{"request_increment":{"key":"$/n","by":1}}]}}
+owner Run - {"txn":{"failure":[{"request_expiring_put":{"key":"$/t2","ttl":600}}]}}
 owner! Transact - {"acks":[{"topic":"$","deliveries":[1]}]}
 owner UpdateTopic - {"topic":"$","settings":{"max_bytes":1000}}
 owner DeleteTopic - {"topic":"$"}
@@ -121,6 +124,7 @@ owner PUT /kv {"shop/a":1,"$/b":2}
 owner PUT /kv?lease=@ {"shop/a":1}
 owner PUT /kv?fence_key=$/k&fence_token=2 {"shop/a":1}
 owner POST /txn {"if":[{"key":"$/k","exists":true}]}
+owner POST /txn {"then":[{"increment":{"key":"$/n"}}]}
 owner POST /txn {"then":[{"get":{"prefix":"$/"}}]}
 owner POST /txn {"else":[{"put":{"key":"$/a","value":1}}]}
 owner POST /txn?fence_key=$/k&fence_token=2 {"then":[{"put":{"key":"shop/a","value":1}}]}
@@ -344,6 +348,9 @@ async fn an_increment_needs_the_permissions_to_read_and_to_write() {
 
     for key in ["read/n", "write/n", "write/text"] {
         alice.fails("Increment", json!({"key": key, "by": 0}), DENIED).await;
+
+        let success = json!([{"request_increment": {"key": key}}]);
+        alice.fails("Run", json!({"txn": {"success": success}}), DENIED).await;
 
         let command = json!({"command": format!("INCR {key}")}).to_string();
         assert_eq!(alice.http("POST /executeCommand", command).await.status, 403, "{key}");

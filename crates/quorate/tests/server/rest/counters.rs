@@ -34,7 +34,7 @@ async fn an_increment_returns_the_sum_and_the_tag_of_its_put() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_ttl_applies_only_to_a_new_counter() {
+async fn a_ttl_applies_only_to_a_counter_without_an_expiry() {
     let cluster = Cluster::start(1).await;
     let member = &cluster.members[0];
 
@@ -44,12 +44,12 @@ async fn a_ttl_applies_only_to_a_new_counter() {
         assert_eq!(added, json!({"value": sum, "lease": lease}));
     }
 
-    fields_of(member, r#"PUT /kv/permanent {"value":1}"#).await;
-    assert_eq!(fields_of(member, "POST /increment/permanent?ttl=5").await, json!({"value": 2}));
-
     let shown = fields_of(member, &format!("GET /lease/{}", lease.as_str().unwrap())).await;
     assert_eq!(shown["granted_ttl"], 600);
     assert_eq!(fields_of(member, "GET /lease").await["leases"], json!([lease]));
+
+    fields_of(member, r#"PUT /kv/permanent {"value":1}"#).await;
+    assert!(fields_of(member, "POST /increment/permanent?ttl=5").await["lease"].is_string());
 }
 
 #[tokio::test(start_paused = true)]
@@ -171,7 +171,8 @@ async fn keep_ttl_stores_nothing_if_a_key_is_missing_or_gets_another_expiry() {
         r#"PUT /kv?keep_ttl=true&lease=1 {"a":1}"#,
         r#"PUT /kv/a?keep_ttl=1 {"value":1}"#,
         r#"POST /txn?keep_ttl=true {"else":[{"put":{"key":"a","value":1,"lease":"1"}}]}"#,
-        r#"POST /txn?ttl=5 {"then":[{"put":{"key":"a","value":1}}]}"#,
+        r#"POST /txn?keep_ttl=true {"then":[{"put":{"key":"a","value":1,"ttl":5}}]}"#,
+        r#"POST /txn?ttl=5 {"then":[{"put":{"key":"a","value":1,"lease":"1"}}]}"#,
     ] {
         assert_fails(member, call, 400, None).await;
     }

@@ -153,3 +153,62 @@ async fn keys_are_read_at_a_past_revision() {
         assert!(answer.status == 410 && answer.json()["compacted"] == 3, "{call}: {answer:?}");
     }
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_sale_is_one_request_that_counts_stores_and_sends() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+    fields_of(member, r#"PUT /topic?details=true {"topic":"t"}"#).await;
+    fields_of(member, r#"PUT /kv {"stock":11,"name":"tea"}"#).await;
+
+    let sale = |key| {
+        json!({
+            "if": [{"key": "stock", "is": ">=", "value": 6}],
+            "then": [{"put": {"key": "order", "value": 1}}, {"increment": {"key": key, "by": -6}}],
+            "send": [{"topic": "t", "message": "ship"}],
+        })
+    };
+    let refusal = send_line(member, &format!("POST /txn {}", sale("name"))).await;
+    assert_eq!((refusal.status, &refusal.json()["kind"]), (409, &json!("NotAnInteger")));
+
+    let results = json!([{}, {"value": 5}]);
+    let expected = json!({"succeeded": true, "revision": 3, "results": results, "ids": [1]});
+    assert_eq!(transact(member, sale("stock")).await, expected);
+    assert_eq!(transact(member, sale("stock")).await["succeeded"], false);
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_ttl_of_the_query_reaches_only_the_puts_without_their_own() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+    let otherwise = json!([
+        {"put": {"key": "common", "value": 1}},
+        {"put": {"key": "own", "value": 1, "ttl": 70}},
+        {"increment": {"key": "limit", "ttl": 80}},
+        {"increment": {"key": "stock"}},
+    ]);
+    let txn = json!({"if": [{"key": "none", "exists": true}], "else": otherwise});
+
+    for _ in 0..3 {
+        fields_of(member, &format!("POST /txn?ttl=60 {txn}")).await;
+    }
+    assert_eq!(fields_of(member, "GET /lease").await["leases"].as_array().unwrap().len(), 3);
+    assert_eq!(fields_of(member, "GET /kv/stock").await.get("lease"), None);
+
+    for (key, ttl) in [("common", 60), ("own", 70), ("limit", 80)] {
+        let lease = fields_of(member, &format!("GET /kv/{key}")).await["lease"].take();
+        let shown = fields_of(member, &format!("GET /lease/{}", lease.as_str().unwrap())).await;
+        assert_eq!(shown["granted_ttl"], ttl, "{key}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_get_can_read_a_past_revision() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+    fields_of(member, r#"PUT /kv {"k":"old"}"#).await;
+    fields_of(member, "DELETE /kv/k").await;
+
+    let found = transact(member, json!({"then": [{"get": {"key": "k", "revision": 2}}]})).await;
+    assert_eq!(found["results"][0]["pairs"][0]["value"], "old");
+}

@@ -233,6 +233,7 @@ fn quota_usage(member: &LocalMember) -> QuotaUsage {
         history,
         topics,
         other: usage.used() - usage.data,
+        empty_leases: member.data.reader.lease_status().empty,
     }
 }
 

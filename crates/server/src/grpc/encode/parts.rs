@@ -119,6 +119,7 @@ impl Split for ResponseOp {
             Some(Response::ResponsePut(put)) => field(2, Some(put)),
             Some(Response::ResponseDeleteRange(deletion)) => field(3, Some(deletion)),
             Some(Response::ResponseTxn(txn)) => field(4, Some(txn)),
+            response @ Some(Response::ResponseIncrement(_)) => Box::new(whole(&Self { response })),
             None => Box::new(empty()),
         }
     }

@@ -1,6 +1,6 @@
 //! The path of a read, once its caller has waited for a recent state with [`Call::await_read`]:
 //!
-//! 1. Check the caller.
+//! 1. Check the caller, and wait for the expiry of the keys that are [`overdue`].
 //! 2. *Find* the pairs: charge their list ([`memory`]), and read them inline or on one of the
 //!    [`threads`].
 //! 3. *Load* the values that are in files, once they are charged too.
@@ -12,6 +12,7 @@
 
 mod consistency;
 mod memory;
+mod overdue;
 mod threads;
 
 use std::sync::Arc;
@@ -37,13 +38,17 @@ impl Call {
         reader: &Reader,
         request: RangeRequest,
     ) -> Result<RangeResponse, Error> {
-        self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
+        let access = Access::Read(&request.key, &request.range_end);
+        self.authorize_read(access).await?;
+        if request.revision <= 0 {
+            self.await_expiry(access).await?;
+        }
 
         let span = self.measurements.span(Part::Apply);
         let response = self.find_and_load_range(reader, &request).await;
         self.record_range(span, &response);
 
-        self.authorize_read(Access::Read(&request.key, &request.range_end)).await?;
+        self.authorize_read(access).await?;
         self.record_read(&response, bytes_of);
         response
     }
@@ -53,6 +58,7 @@ impl Call {
         // A long read shares the request with its thread, because the last check needs it.
         let request = Arc::new(request);
         self.authorize_read(Access::Txn(&request)).await?;
+        self.await_expiry(Access::Txn(&request)).await?;
 
         let span = self.measurements.span(Part::Apply);
         let response = self.find_and_load_txn(&request).await;

@@ -18,7 +18,7 @@ const EXAMPLE: &str =
 /// The query parameter of the request.
 #[derive(Deserialize)]
 struct Params {
-    /// The time to live of the key, if this request creates it.
+    /// The time to live of the key, if it has none yet.
     ttl: Option<Ttl>,
 }
 

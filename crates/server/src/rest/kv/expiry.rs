@@ -1,8 +1,8 @@
 //! Keys that expire: `?ttl=SECONDS`, `?lease=ID` or `?keep_ttl=true` on a put.
 
 use axum::http::Uri;
-use quorate_proto::etcdserverpb::TxnRequest;
 use quorate_proto::etcdserverpb::request_op::Request;
+use quorate_proto::etcdserverpb::{ExpiringPut, PutRequest, TxnRequest};
 use serde::Deserialize;
 
 use crate::rest::error::ApiError;
@@ -40,13 +40,38 @@ impl Expiry {
             (None, None) => Ok(Self::Never),
             (Some(ttl), None) => Ok(Self::After(ttl)),
             (None, Some(lease)) => Ok(Self::With(lease)),
-            (Some(_), Some(_)) => Err(ApiError::bad_request("ttl and lease: send one of the two")),
+            (Some(_), Some(_)) => Err(has_ttl_and_lease()),
         }
     }
 }
 
-/// Makes the puts of both branches keep the leases of their keys. Fails if a put names a lease.
+/// Gives a time to live to a put of a transaction. Fails if the put names a lease.
+pub(super) fn expiring(put: &PutRequest, Ttl(ttl): Ttl) -> Result<Request, ApiError> {
+    if put.lease != 0 {
+        return Err(has_ttl_and_lease());
+    }
+
+    let PutRequest { key, value, prev_kv, .. } = put.clone();
+    Ok(Request::RequestExpiringPut(ExpiringPut { key, value, ttl, prev_kv }))
+}
+
+/// Gives a time to live to those puts of both branches that have none of their own.
+pub(super) fn expire_puts(txn: &mut TxnRequest, ttl: Ttl) -> Result<(), ApiError> {
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        if let Some(Request::RequestPut(put)) = &op.request {
+            op.request = Some(expiring(put, ttl)?);
+        }
+    }
+    Ok(())
+}
+
+/// Makes the puts of both branches keep the leases of their keys. Fails if a put names a lease or
+/// a time to live.
 pub(super) fn keep_leases(txn: &mut TxnRequest) -> Result<(), ApiError> {
+    if txn.operations().any(|operation| matches!(operation, Request::RequestExpiringPut(_))) {
+        return Err(keeps_and_sets());
+    }
+
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         let Some(Request::RequestPut(put)) = &mut op.request else { continue };
         if put.lease != 0 {
@@ -61,4 +86,8 @@ pub(super) fn keep_leases(txn: &mut TxnRequest) -> Result<(), ApiError> {
 
 fn keeps_and_sets() -> ApiError {
     ApiError::bad_request("keep_ttl keeps the key's expiry, so it excludes ttl and lease; send one")
+}
+
+fn has_ttl_and_lease() -> ApiError {
+    ApiError::bad_request("ttl and lease: send one of the two")
 }

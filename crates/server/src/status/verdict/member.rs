@@ -8,6 +8,8 @@ use quorate_archive::Problem as BackupProblem;
 use quorate_node::internal::Impairment;
 use quorate_state::time::CLOCK_TOLERANCE;
 
+use quorate_store::LEASE_BYTES;
+
 use super::{Check, Finding, Severity};
 use crate::Volume;
 use crate::member::space::texts::size;
@@ -19,6 +21,10 @@ const QUOTA_PERCENT_MAX: u64 = 90;
 
 /// The number of slow syncs in a minute that never cause a finding.
 const SLOW_SYNCS_IGNORED: u64 = 10;
+
+/// The number of leases without keys that is reported. Fewer are normal, because each client that
+/// uses locks keeps one.
+const EMPTY_LEASES_REPORTED: u64 = 1000;
 
 const TOPICS_REMEDY: &str = "Empty or delete the largest topics, which 'quorate du' lists, or \
     raise --quota-backend-bytes.";
@@ -155,6 +161,21 @@ fn check_quotas(status: &Status) -> Option<Finding> {
 
     let memory = check(quotas.memory, "memory", MEMORY_REMEDY);
     memory.or_else(|| check(quotas.disk, "disk space", DISK_REMEDY))
+}
+
+/// Reports many leases without keys, because neither a deletion nor a compaction frees them.
+pub(super) fn check_empty_leases(status: &Status) -> Option<Finding> {
+    let count = status.empty_leases;
+    if count < EMPTY_LEASES_REPORTED {
+        return None;
+    }
+
+    let bytes = size(count.saturating_mul(LEASE_BYTES));
+    let cause =
+        format!("{count} leases have no keys, and use {bytes} of the quota until they end.");
+    let remedy = "Give each write a TTL instead of a lease of its own, or revoke unused leases; \
+        'quorate lease list' shows them.";
+    Some(Finding::new(Check::Quota, Severity::Advice, cause, remedy))
 }
 
 /// Reports a member that is smaller than the majority, and will soon be unable to hold the data.

@@ -129,6 +129,7 @@ impl Verdict {
             findings.extend(check_member(cluster, member, leader));
         }
         findings.extend(check_topics(cluster));
+        findings.extend(most_current(cluster).and_then(member::check_empty_leases));
         findings.extend(check_versions(cluster, leader));
 
         // Alarms are replicated, so several members report each one.
@@ -482,8 +483,7 @@ fn check_client_urls(cluster: &ClusterStatus, member: &Member) -> Option<Finding
 
 /// Reports the topics as the member with the newest state sees them.
 fn check_topics(cluster: &ClusterStatus) -> Vec<Finding> {
-    let current = cluster.statuses().filter(|status| status.revision.is_some());
-    let Some(status) = current.max_by_key(|status| status.applied_index) else { return Vec::new() };
+    let Some(status) = most_current(cluster) else { return Vec::new() };
 
     let mut findings = Vec::new();
     for warning in &status.topic_warnings {
@@ -500,6 +500,12 @@ fn check_topics(cluster: &ClusterStatus) -> Vec<Finding> {
         findings.extend(member::check_full_topic(status));
     }
     findings
+}
+
+/// Returns the status that best describes the replicated state.
+fn most_current(cluster: &ClusterStatus) -> Option<&Status> {
+    let current = cluster.statuses().filter(|status| status.revision.is_some());
+    current.max_by_key(|status| status.applied_index)
 }
 
 /// Reports a pending upgrade, or else members with different releases.

@@ -275,6 +275,21 @@ fn a_quota_warns_until_its_alarm_replaces_the_warning() {
 }
 
 #[test]
+fn many_leases_without_keys_are_counted_once() {
+    let expected = ["1000 leases have no keys, and use 437.5 KiB of the quota until they end."];
+
+    for (count, expected) in [(999, &[][..]), (1000, &expected)] {
+        let mut cluster = healthy();
+        for number in 1..=3 {
+            let status = status(&mut cluster, number);
+            status.revision = Some(1);
+            status.empty_leases = count;
+        }
+        assert_eq!(causes(&cluster), expected);
+    }
+}
+
+#[test]
 fn a_member_with_little_space_is_named_with_its_free_bytes() {
     let quota = Quota { used: 95_000_000, limit: Some(1_000_000_000) };
     let quotas = Some(Quotas { memory: Quota { used: 0, ..quota }, disk: quota });

@@ -353,6 +353,9 @@ impl Work<'_> {
                 Some(Request::RequestTxn(inner)) => {
                     Some(Response::ResponseTxn(self.txn(inner, path)?))
                 }
+                Some(Request::RequestIncrement(_) | Request::RequestExpiringPut(_)) => {
+                    unreachable!("the simulator's model covers what etcd lacks")
+                }
                 None => None,
             };
             responses.push(ResponseOp { response });

@@ -3,14 +3,14 @@
 use bytes::Bytes;
 use quorate_proto::entry::Increment;
 use quorate_proto::v1::{IncrementRequest, IncrementResponse};
-use quorate_store::Error;
+use quorate_store::{Error, TtlTarget};
 
 use crate::fixture::Fixture;
 use crate::snapshot::bytes;
 
 fn increment(fixture: &mut Fixture, by: i64, ttl: i64) -> Result<IncrementResponse, Error> {
     let request = IncrementRequest { key: "n".into(), by, ttl };
-    fixture.store.increment(Increment { request, random: 7 }, None)
+    fixture.store.increment(Increment { request, random: 7 }, None, TtlTarget::KeyWithoutLease)
 }
 
 fn value(fixture: &Fixture) -> Bytes {
@@ -54,7 +54,7 @@ fn any_other_value_and_an_overflow_change_nothing() {
 }
 
 #[test]
-fn only_a_new_counter_gets_a_lease_and_that_lease_ends_with_it() {
+fn a_counter_keeps_its_first_lease_and_that_lease_ends_with_it() {
     let mut fixture = Fixture::new();
     let lease = increment(&mut fixture, 1, 60).unwrap().lease;
     assert_eq!(fixture.reader.leases(), [lease]);
@@ -71,10 +71,13 @@ fn only_a_new_counter_gets_a_lease_and_that_lease_ends_with_it() {
 }
 
 #[test]
-fn a_permanent_counter_stays_permanent() {
-    let mut fixture = Fixture::with(&[("n", "41")]);
+fn a_permanent_counter_gets_a_lease_unless_the_entry_has_the_older_rule() {
+    for (target, leases) in [(TtlTarget::NewKey, &[][..]), (TtlTarget::KeyWithoutLease, &[7])] {
+        let mut fixture = Fixture::with(&[("n", "41")]);
+        let request = IncrementRequest { key: "n".into(), by: 1, ttl: 60 };
+        fixture.store.increment(Increment { request, random: 7 }, None, target).unwrap();
 
-    assert_eq!(increment(&mut fixture, 1, 60).unwrap().lease, 0);
-    assert_eq!(value(&fixture), "42");
-    assert_eq!(fixture.reader.leases(), [0; 0]);
+        assert_eq!(value(&fixture), "42");
+        assert_eq!(fixture.reader.leases(), leases);
+    }
 }

@@ -186,3 +186,28 @@ fn no_start_makes_a_snapshot_unreadable() {
         assert_eq!(bytes(&copy), bytes(&fixture.store));
     }
 }
+
+#[test]
+fn a_renewal_grants_the_minimum_that_a_deadline_did_not_need() {
+    let fixture = with_deadline();
+    let lessor = fixture.store.lessor(at(0)).with_renewed_ttl_min(3 * TTL);
+    assert_eq!(query(&lessor, 1, 0, false).ttl, TTL);
+
+    query(&lessor, 1, 0, true);
+    assert_eq!(lessor.tick(|| at(29)).and_then(|due| lessor.expire(due)).unwrap().leases, []);
+    assert_eq!(lessor.tick(|| at(30)).and_then(|due| lessor.expire(due)).unwrap().leases.len(), 1);
+}
+
+#[test]
+fn only_the_keys_of_a_passed_deadline_are_overdue() {
+    let mut fixture = with_deadline();
+    fixture.put("j", "permanent");
+    let overdue = |key: &str, end: &str, time| {
+        fixture.reader.last_overdue(key.as_bytes(), end.as_bytes(), at(time)).map(|it| it.lease)
+    };
+
+    assert_eq!(overdue("k", "", DEADLINE), Some(LEASE));
+    assert_eq!(overdue("a", "z", DEADLINE), Some(LEASE));
+    assert_eq!(overdue("a", "z", DEADLINE - 1), None);
+    assert_eq!(overdue("j", "k", DEADLINE), None);
+}

@@ -129,7 +129,7 @@ fn pairs(response: &TxnResponse) -> usize {
     let of = |response: &Response| match response {
         Response::ResponseRange(response) => response.kvs.len(),
         Response::ResponseDeleteRange(response) => response.prev_kvs.len(),
-        Response::ResponsePut(_) | Response::ResponseTxn(_) => 0,
+        Response::ResponsePut(_) | Response::ResponseIncrement(_) | Response::ResponseTxn(_) => 0,
     };
     response.responses.iter().flat_map(|op| &op.response).map(of).sum()
 }

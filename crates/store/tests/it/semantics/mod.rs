@@ -3,6 +3,7 @@
 mod compaction;
 mod content;
 mod counters;
+mod counting_txns;
 mod deadlines;
 mod interrupts;
 mod leases;

@@ -97,7 +97,7 @@ pub(crate) fn compare(
         TargetUnion::Version(_) => CompareTarget::Version,
         TargetUnion::CreateRevision(_) => CompareTarget::Create,
         TargetUnion::ModRevision(_) => CompareTarget::Mod,
-        TargetUnion::Value(_) => CompareTarget::Value,
+        TargetUnion::Value(_) | TargetUnion::Counter(_) => CompareTarget::Value,
         TargetUnion::Lease(_) => CompareTarget::Lease,
     };
     Compare {

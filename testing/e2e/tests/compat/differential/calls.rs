@@ -207,6 +207,7 @@ fn mask_txn(response: &mut pb::TxnResponse) {
             OpAnswer::ResponsePut(response) => mask(response.header.as_mut()),
             OpAnswer::ResponseDeleteRange(response) => mask(response.header.as_mut()),
             OpAnswer::ResponseTxn(response) => mask_txn(response),
+            OpAnswer::ResponseIncrement(_) => {}
         }
     }
 }

@@ -218,6 +218,7 @@ impl Writes {
                     self.puts += 1;
                     self.keeping_puts += usize::from(put.ignore_value || put.ignore_lease);
                 }
+                Some(Op::RequestExpiringPut(_) | Op::RequestIncrement(_)) => self.puts += 1,
                 Some(Op::RequestDeleteRange(removal)) => {
                     self.removals += 1;
                     let is_open = !removal.range_end.is_empty() && removal.range_end <= removal.key;

@@ -246,7 +246,7 @@ impl Generator {
             Some(TargetUnion::Version(_)) | None => 0,
             Some(TargetUnion::CreateRevision(_)) => 1,
             Some(TargetUnion::ModRevision(_)) => 2,
-            Some(TargetUnion::Value(_)) => 3,
+            Some(TargetUnion::Value(_) | TargetUnion::Counter(_)) => 3,
             Some(TargetUnion::Lease(_)) => 4,
         };
         let (key, range_end) = self.span_with_end(30);

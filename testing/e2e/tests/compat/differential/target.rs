@@ -156,7 +156,13 @@ fn is_local(request: &Request) -> bool {
         request.success.iter().chain(&request.failure).all(|RequestOp { request }| match request {
             Some(Op::RequestRange(range)) => range.serializable,
             Some(Op::RequestTxn(inner)) => txn(inner),
-            Some(Op::RequestPut(_) | Op::RequestDeleteRange(_)) | None => false,
+            Some(
+                Op::RequestPut(_)
+                | Op::RequestExpiringPut(_)
+                | Op::RequestIncrement(_)
+                | Op::RequestDeleteRange(_),
+            )
+            | None => false,
         })
     }
     matches!(request, Request::Range(request) if request.serializable)

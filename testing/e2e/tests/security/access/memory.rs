@@ -76,6 +76,7 @@ Extend {"topic":"bank","deliveries":[1],"ack_within_ms":1}
 Nack {"topic":"bank","deliveries":[1]}
 Redrive {"topic":"bank"}
 Purge {"topic":"bank","ids":[1]}
+Run {"txn":{"success":[{"request_increment":{"key":"counter","by":1,"ttl":6000}}]}}
 Transact {"txn":{"success":[{"request_range":{"key":"a","range_end":"z"}}]}}
 UpdateTopic {"topic":"bank"}
 Len {"topic":"large"}

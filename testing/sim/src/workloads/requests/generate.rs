@@ -5,13 +5,13 @@ use quorate_proto::entry::Increment;
 use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request as Step;
 use quorate_proto::etcdserverpb::{
-    CompactionRequest, Compare, DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest,
-    PutRequest, RangeRequest, RequestOp, TxnRequest,
+    CompactionRequest, Compare, CounterBounds, DeleteRangeRequest, ExpiringPut, LeaseGrantRequest,
+    LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnIncrement, TxnRequest,
 };
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v1::IncrementRequest;
 use quorate_replica::Release;
-use quorate_state::{Operation, Response};
+use quorate_state::{Entry, Operation, Response};
 use quorate_store::{LEASE_TTL_MAX, is_read_only};
 
 use super::validate::DEPTH_MAX;
@@ -62,6 +62,8 @@ struct Draw<'a> {
     settings: &'a Settings,
     /// The key number near which most operations of the request lie, so that they overlap.
     centre: u64,
+    /// True if a transaction may have counters and times to live.
+    has_extensions: bool,
 }
 
 impl Generator {
@@ -72,7 +74,8 @@ impl Generator {
 
         let centre = random.below(u64::from(settings.keys));
         let needs_keys = 60 < settings.keys && self.filled < u64::from(settings.keys);
-        let mut draw = Draw { known: self, random, settings, centre };
+        let has_extensions = Release::V0_6 <= turn.release && random.below(3) == 0;
+        let mut draw = Draw { known: self, random, settings, centre, has_extensions };
 
         let command = match draw.random.below(110) {
             0..10 if needs_keys => Operation::Txn(draw.fill()),
@@ -122,11 +125,24 @@ impl Generator {
     }
 }
 
-/// Returns the start of a deadline for most increments with a time to live. No leader ends their
-/// leases, so the time is arbitrary.
-pub(crate) fn lease_start_ms(operation: &Operation, random: &mut Random) -> Option<u64> {
-    let has_ttl = matches!(operation, Operation::Increment(it) if it.request.ttl != 0);
-    (has_ttl && random.below(4) > 0).then(|| random.magnitude(1, 1 << 42))
+/// Adds the fields that a proposer of this `release` adds for new leases. No leader ends those
+/// leases, so the start of their deadline is arbitrary.
+pub(crate) fn with_lease_fields(mut entry: Entry, release: Release, random: &mut Random) -> Entry {
+    if let Operation::Increment(increment) = &entry.operation
+        && increment.request.ttl != 0
+    {
+        // A member that has not applied the upgrade yet still proposes the older form.
+        let is_marked = Release::V0_6 <= release && random.below(4) > 0;
+        entry.exact_ttl = is_marked.then_some(increment.request.ttl);
+    } else if entry.txn().is_some_and(TxnRequest::has_ttls) {
+        // The first choice for a lease's id is often taken.
+        entry.lease_seed = Some(random.between(1, 4));
+    } else {
+        return entry;
+    }
+
+    entry.lease_start_ms = (random.below(4) > 0).then(|| random.magnitude(1, 1 << 42));
+    entry
 }
 
 impl Draw<'_> {
@@ -311,6 +327,42 @@ impl Draw<'_> {
         Increment { request: IncrementRequest { key: self.counter(), by, ttl }, random }
     }
 
+    fn increment_in_txn(&mut self) -> TxnIncrement {
+        let IncrementRequest { key, by, ttl } = self.increment().request;
+        TxnIncrement { key, by, ttl: if ttl == 0 { 0 } else { self.ttl_in_txn() } }
+    }
+
+    fn expiring_put(&mut self) -> ExpiringPut {
+        let PutRequest { key, value, .. } =
+            if self.one_in(4) { self.put_number() } else { self.put() };
+        ExpiringPut { key, value, ttl: self.ttl_in_txn(), prev_kv: self.one_in(2) }
+    }
+
+    /// Returns one of few times to live, so that operations share a lease, or rarely an invalid one.
+    fn ttl_in_txn(&mut self) -> i64 {
+        match self.random.below(60) {
+            0 => -self.below(2),
+            1 => LEASE_TTL_MAX + self.below(2),
+            _ => 1 + self.below(2),
+        }
+    }
+
+    /// Returns a condition whose bounds lie near the values of the counters.
+    fn compare_counter(&mut self) -> Compare {
+        let mut bound = || self.one_in(2).then(|| self.below(9) - 4);
+        let bounds = CounterBounds { min: bound(), max: bound() };
+
+        let range_end = if self.one_in(60) { self.key() } else { Bytes::new() };
+        let target_union = Some(TargetUnion::Counter(bounds));
+        Compare {
+            result: self.variant(4),
+            target: self.variant(5),
+            key: self.counter(),
+            target_union,
+            range_end,
+        }
+    }
+
     fn delete(&mut self) -> DeleteRangeRequest {
         // Large deletes are rare, so that a large store stays full.
         let (key, range_end) = self.span(20 + u64::from(self.settings.keys) / 20);
@@ -334,6 +386,10 @@ impl Draw<'_> {
     }
 
     fn compare(&mut self) -> Compare {
+        if self.has_extensions && !self.one_in(3) {
+            return self.compare_counter();
+        }
+
         let pair = self.known_pair();
         let is_known = !pair.key.is_empty() && self.one_in(2);
         let (key, range_end) = if is_known { (pair.key, Bytes::new()) } else { self.span(12) };
@@ -367,6 +423,12 @@ impl Draw<'_> {
         let operation = |_| match self.random.below(200) {
             0 => None,
             1..25 if depth > 0 => Some(Step::RequestTxn(self.txn(depth - 1, writes))),
+            25..60 if writes && self.has_extensions => {
+                Some(Step::RequestExpiringPut(self.expiring_put()))
+            }
+            135..180 if writes && self.has_extensions => {
+                Some(Step::RequestIncrement(self.increment_in_txn()))
+            }
             25..100 if writes => Some(Step::RequestPut(self.put())),
             100..135 if writes => Some(Step::RequestDeleteRange(self.delete())),
             _ => Some(Step::RequestRange(self.range())),

@@ -16,7 +16,7 @@ use crate::operations::{on_cluster, on_leases, on_topics};
 use crate::runner::Mark;
 use crate::schedule::Limits;
 
-pub(super) use generate::{Generator, lease_start_ms};
+pub(super) use generate::{Generator, with_lease_fields};
 pub(super) use model::Model;
 pub(crate) use model::sum;
 
@@ -110,6 +110,7 @@ pub(crate) fn mark_of(error: Error) -> Option<Mark> {
         Error::Overflow => Some(Mark::Overflowed),
         Error::DuplicateKey | Error::TooManyOps | Error::TooDeep => Some(Mark::InvalidTxn),
         Error::Compacted
+        | Error::CounterRange
         | Error::Discarded
         | Error::EmptyKey
         | Error::FutureRevision
@@ -119,6 +120,7 @@ pub(crate) fn mark_of(error: Error) -> Option<Mark> {
         | Error::LeaseProvided
         | Error::Malformed
         | Error::TooCostly
+        | Error::TtlTooSmall
         | Error::Underestimated
         | Error::Unreadable
         | Error::ValueProvided

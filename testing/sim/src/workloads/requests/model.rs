@@ -12,13 +12,13 @@ use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::response_op::Response;
 use quorate_proto::etcdserverpb::{
-    CompactionResponse, Compare, DeleteRangeRequest, DeleteRangeResponse, LeaseGrantResponse,
-    LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse, ResponseHeader,
-    ResponseOp, TxnRequest, TxnResponse,
+    CompactionResponse, Compare, DeleteRangeRequest, DeleteRangeResponse, ExpiringPut,
+    LeaseGrantResponse, LeaseRevokeResponse, PutRequest, PutResponse, RangeRequest, RangeResponse,
+    ResponseHeader, ResponseOp, TxnIncrement, TxnIncrementResponse, TxnRequest, TxnResponse,
 };
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v1::{IncrementRequest, IncrementResponse};
-use quorate_state::{Operation, Response as Applied};
+use quorate_state::{Entry, Operation, Response as Applied};
 use quorate_store::{Error, LEASE_TTL_MAX, Reader};
 
 use super::validate::{self, require};
@@ -40,6 +40,10 @@ pub(crate) struct Model {
     written: Vec<Bytes>,
     /// The bytes that the current request may still return.
     bytes_left: usize,
+    /// The first choice for the ids of the current transaction's leases.
+    lease_seed: u64,
+    /// The ids of the current transaction's leases, by their times to live.
+    new_leases: BTreeMap<i64, i64>,
 }
 
 /// The operations that the comparisons of a transaction select.
@@ -59,14 +63,18 @@ impl Model {
             limits,
             written: Vec::new(),
             bytes_left: 0,
+            lease_seed: 0,
+            new_leases: BTreeMap::new(),
         }
     }
 
-    pub(crate) fn apply(&mut self, operation: &Operation) -> Result<Applied, Error> {
+    pub(crate) fn apply(&mut self, entry: &Entry) -> Result<Applied, Error> {
         self.bytes_left = usize::MAX;
+        self.lease_seed = entry.lease_seed.unwrap_or(0);
+        self.new_leases.clear();
 
         // The writes become one revision, or are undone after an error.
-        let result = self.run(operation);
+        let result = self.run(entry);
         if result.is_ok() {
             self.revision = self.visible();
             self.end_unused_leases();
@@ -106,7 +114,8 @@ impl Model {
         answer.unwrap_or_else(Answer::Error)
     }
 
-    fn run(&mut self, operation: &Operation) -> Result<Applied, Error> {
+    fn run(&mut self, entry: &Entry) -> Result<Applied, Error> {
+        let operation = &entry.operation;
         Ok(match operation {
             Operation::Put(request) => {
                 // Unlike in a transaction, a missing lease has priority over a missing key.
@@ -116,7 +125,9 @@ impl Model {
             }
             Operation::DeleteRange(request) => Applied::DeleteRange(self.delete(request)),
             Operation::Txn(request) => Applied::Txn(self.txn(request)?),
-            Operation::Increment(increment) => Applied::Increment(self.increment(increment)?),
+            Operation::Increment(increment) => {
+                Applied::Increment(self.increment(increment, entry.exact_ttl.is_some())?)
+            }
             Operation::Compact(request) => {
                 require(self.compacted < request.revision, Error::Compacted)?;
                 require(request.revision <= self.revision, Error::FutureRevision)?;
@@ -147,19 +158,47 @@ impl Model {
         })
     }
 
-    fn increment(&mut self, increment: &Increment) -> Result<IncrementResponse, Error> {
+    /// Adds to a counter. Only an entry that `is_marked` gives a lease to an existing key.
+    fn increment(
+        &mut self,
+        increment: &Increment,
+        is_marked: bool,
+    ) -> Result<IncrementResponse, Error> {
         let IncrementRequest { key, by, ttl } = increment.request.clone();
         let old = self.live(&key, b"", self.revision).next();
         let value = sum(old, by)?;
 
         let lease = match old.map(|old| old.lease) {
-            Some(kept) => kept,
-            None if ttl == 0 => 0,
-            None => self.grant_for_keys(increment.random),
+            Some(kept) if kept != 0 || !is_marked => kept,
+            Some(_) | None if ttl == 0 => 0,
+            Some(_) | None => self.grant_for_keys(increment.random),
         };
 
         let put = PutRequest { key, value: value.to_string().into(), lease, ..Default::default() };
         Ok(IncrementResponse { header: self.put(&put).header, value, lease })
+    }
+
+    fn increment_in_txn(&mut self, request: &TxnIncrement) -> TxnIncrementResponse {
+        let TxnIncrement { key, by, ttl } = request.clone();
+        let old = self.live(&key, b"", self.visible()).next();
+        let value = sum(old, by).expect("the selection has checked the sum");
+
+        let mut lease = old.map_or(0, |old| old.lease);
+        if lease == 0 && ttl != 0 {
+            lease = self.lease_of_txn(ttl);
+        }
+
+        self.put(&PutRequest { key, value: value.to_string().into(), lease, ..Default::default() });
+        TxnIncrementResponse { value }
+    }
+
+    /// Returns the lease that the current transaction's keys with this time to live share.
+    fn lease_of_txn(&mut self, ttl: i64) -> i64 {
+        if !self.new_leases.contains_key(&ttl) {
+            let id = self.grant_for_keys(self.lease_seed);
+            self.new_leases.insert(ttl, id);
+        }
+        self.new_leases[&ttl]
     }
 
     /// Creates a lease with the first free id from `random` on.
@@ -308,7 +347,7 @@ impl Model {
     }
 
     fn txn(&mut self, request: &TxnRequest) -> Result<TxnResponse, Error> {
-        let branch = self.select(request);
+        let branch = self.select(request)?;
         let mut selected = Vec::new();
         branch.flatten(&mut selected);
 
@@ -317,6 +356,8 @@ impl Model {
                 self.check_put(put)?;
             }
         }
+
+        check_no_counter_is_deleted(&selected)?;
 
         for operation in &selected {
             if let Request::RequestRange(RangeRequest { revision, .. }) = operation {
@@ -329,23 +370,39 @@ impl Model {
         Ok(TxnResponse { header: self.header(), ..response })
     }
 
-    /// Evaluates all comparisons, including nested ones, before any write.
-    fn select<'a>(&self, request: &'a TxnRequest) -> Branch<'a> {
-        let succeeded = request.compare.iter().all(|compare| {
-            let mut pairs = self.live(&compare.key, &compare.range_end, self.revision).peekable();
-            if pairs.peek().is_none() {
-                return compare.target != 3 && holds(compare, &tombstone());
+    /// Evaluates all comparisons and sums, including nested ones, before any write.
+    fn select<'a>(&self, request: &'a TxnRequest) -> Result<Branch<'a>, Error> {
+        let mut succeeded = true;
+        for compare in &request.compare {
+            succeeded = succeeded && self.holds(compare)?;
+        }
+
+        let branch = if succeeded { &request.success } else { &request.failure };
+        let mut operations = Vec::new();
+        for operation in branch.iter().flat_map(|it| &it.request) {
+            let mut inner = None;
+            if let Request::RequestTxn(nested) = operation {
+                inner = Some(self.select(nested)?);
+            } else if let Request::RequestIncrement(increment) = operation {
+                sum(self.live(&increment.key, b"", self.revision).next(), increment.by)?;
             }
-            pairs.all(|pair| holds(compare, pair))
-        });
+            operations.push((operation, inner));
+        }
 
-        let operations = if succeeded { &request.success } else { &request.failure };
-        let operations = operations.iter().flat_map(|it| &it.request).map(|operation| {
-            let Request::RequestTxn(inner) = operation else { return (operation, None) };
-            (operation, Some(self.select(inner)))
-        });
+        Ok(Branch { succeeded, operations })
+    }
 
-        Branch { succeeded, operations: operations.collect() }
+    fn holds(&self, compare: &Compare) -> Result<bool, Error> {
+        let mut pairs = self.live(&compare.key, &compare.range_end, self.revision).peekable();
+
+        if let Some(TargetUnion::Counter(bounds)) = compare.target_union {
+            let range = bounds.min.unwrap_or(i64::MIN)..=bounds.max.unwrap_or(i64::MAX);
+            return Ok(range.contains(&sum(pairs.next(), 0)?));
+        }
+        if pairs.peek().is_none() {
+            return Ok(compare.target != 3 && holds(compare, &tombstone()));
+        }
+        Ok(pairs.all(|pair| holds(compare, pair)))
     }
 
     fn execute(&mut self, branch: &Branch<'_>) -> Result<TxnResponse, Error> {
@@ -354,6 +411,15 @@ impl Model {
             let response = match operation {
                 Request::RequestRange(request) => Response::ResponseRange(self.range(request)?),
                 Request::RequestPut(request) => Response::ResponsePut(self.put(request)),
+                Request::RequestExpiringPut(request) => {
+                    let ExpiringPut { key, value, ttl, prev_kv } = request.clone();
+                    let lease = self.lease_of_txn(ttl);
+                    let put = PutRequest { key, value, lease, prev_kv, ..PutRequest::default() };
+                    Response::ResponsePut(self.put(&put))
+                }
+                Request::RequestIncrement(request) => {
+                    Response::ResponseIncrement(self.increment_in_txn(request))
+                }
                 Request::RequestDeleteRange(it) => Response::ResponseDeleteRange(self.delete(it)),
                 Request::RequestTxn(_) => {
                     Response::ResponseTxn(self.execute(inner.as_ref().expect("it was selected"))?)
@@ -374,6 +440,24 @@ impl<'a> Branch<'a> {
             inner.iter().for_each(|inner| inner.flatten(all));
         }
     }
+}
+
+/// Fails if the operations increment a key, and also delete a range that has it.
+fn check_no_counter_is_deleted(operations: &[&Request]) -> Result<(), Error> {
+    for operation in operations {
+        let Request::RequestIncrement(TxnIncrement { key, .. }) = operation else { continue };
+
+        for other in operations {
+            let Request::RequestDeleteRange(deletion) = other else { continue };
+            let is_deleted = match &deletion.range_end[..] {
+                b"" => deletion.key == key,
+                b"\0" => deletion.key <= key,
+                end => deletion.key <= key && key[..] < *end,
+            };
+            require(!is_deleted, Error::DuplicateKey)?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns the result of an increment. A value is a number only if that number prints as the value.
@@ -397,7 +481,7 @@ fn holds(compare: &Compare, pair: &KeyValue) -> bool {
         Some(TargetUnion::ModRevision(number)) => (2, *number, &[][..]),
         Some(TargetUnion::Value(value)) => (3, 0, &value[..]),
         Some(TargetUnion::Lease(number)) => (4, *number, &[][..]),
-        None => (-1, 0, &[][..]),
+        Some(TargetUnion::Counter(_)) | None => (-1, 0, &[][..]),
     };
     let number = if target == compare.target { number } else { 0 };
 

@@ -1,6 +1,7 @@
 //! The model of the checks that do not depend on the state, with etcd's order of errors.
 
 use bytes::Bytes;
+use quorate_proto::etcdserverpb::compare::TargetUnion;
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest};
 use quorate_proto::v1::IncrementRequest;
@@ -57,6 +58,12 @@ fn increment(request: &IncrementRequest) -> Result<(), Error> {
     require(request.ttl <= LEASE_TTL_MAX, Error::LeaseTtlTooLarge)
 }
 
+fn expiring_key(key: &Bytes, ttl: i64) -> Result<(), Error> {
+    require(!key.is_empty(), Error::EmptyKey)?;
+    require(0 < ttl, Error::TtlTooSmall)?;
+    require(ttl <= LEASE_TTL_MAX, Error::LeaseTtlTooLarge)
+}
+
 fn nested(operations: &[RequestOp]) -> impl Iterator<Item = &TxnRequest> {
     operations.iter().filter_map(|operation| {
         if let Some(Request::RequestTxn(txn)) = &operation.request { Some(txn) } else { None }
@@ -68,11 +75,18 @@ fn operations(request: &TxnRequest, left: usize) -> Result<(), Error> {
     let TxnRequest { compare, success, failure } = request;
     let longest = compare.len().max(success.len()).max(failure.len());
     let left = left.checked_sub(longest).ok_or(Error::TooManyOps)?;
-    require(compare.iter().all(|compare| !compare.key.is_empty()), Error::EmptyKey)?;
+    for compare in compare {
+        require(!compare.key.is_empty(), Error::EmptyKey)?;
+        let is_counter = matches!(compare.target_union, Some(TargetUnion::Counter(_)));
+        require(!is_counter || compare.range_end.is_empty(), Error::CounterRange)?;
+    }
 
     success.iter().chain(failure).try_for_each(|operation| match &operation.request {
         Some(Request::RequestRange(request)) => range(request),
         Some(Request::RequestPut(request)) => put(request),
+        Some(Request::RequestExpiringPut(it)) => expiring_key(&it.key, it.ttl),
+        Some(Request::RequestIncrement(it)) if it.ttl == 0 => expiring_key(&it.key, 1),
+        Some(Request::RequestIncrement(it)) => expiring_key(&it.key, it.ttl),
         Some(Request::RequestDeleteRange(it)) => require(!it.key.is_empty(), Error::EmptyKey),
         Some(Request::RequestTxn(request)) => operations(request, left),
         None => Err(Error::KeyNotFound),
@@ -104,10 +118,12 @@ fn writes(operations: &[RequestOp]) -> Result<Writes<'_>, Error> {
     let mut all = Writes::default();
     let mut puts = Vec::new();
     for operation in operations {
-        if let Some(Request::RequestDeleteRange(delete)) = &operation.request {
-            all.ranges.push((&delete.key, &delete.range_end));
-        } else if let Some(Request::RequestPut(put)) = &operation.request {
-            puts.push(&put.key);
+        match &operation.request {
+            Some(Request::RequestDeleteRange(it)) => all.ranges.push((&it.key, &it.range_end)),
+            Some(Request::RequestPut(put)) => puts.push(&put.key),
+            Some(Request::RequestExpiringPut(put)) => puts.push(&put.key),
+            Some(Request::RequestIncrement(increment)) => puts.push(&increment.key),
+            Some(Request::RequestRange(_) | Request::RequestTxn(_)) | None => {}
         }
     }
 

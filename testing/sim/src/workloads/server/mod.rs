@@ -174,12 +174,11 @@ impl Workload for ServerWorkload {
         };
 
         let entry = |operation| {
-            let lease_start_ms = requests::lease_start_ms(&operation, turn.random);
             let entry = match &mut self.users {
                 Some(users) => users.entry(principal, operation, &mut turn),
                 None => Entry::from(operation),
             };
-            Entry { lease_start_ms, ..entry }.into()
+            requests::with_lease_fields(entry, turn.release, turn.random).into()
         };
         request.map(entry, |it| it)
     }

@@ -61,7 +61,7 @@ impl Model {
             Ok(()) if !self.alarms.is_empty() && adds_data(operation) => {
                 Err(self.error_during_alarm(operation))
             }
-            Ok(()) => self.execute(operation)?,
+            Ok(()) => self.execute(entry)?,
         };
 
         let is_waiting = matches!(&reply, Ok(Response::TakeWait(it)) if it.messages.is_empty());
@@ -136,7 +136,8 @@ impl Model {
         Error::NoSpace
     }
 
-    fn execute(&mut self, operation: &Operation) -> Option<Reply> {
+    fn execute(&mut self, entry: &Entry) -> Option<Reply> {
+        let operation = &entry.operation;
         match operation {
             Operation::Put(_)
             | Operation::DeleteRange(_)
@@ -148,7 +149,7 @@ impl Model {
             | Operation::LeasedTxn(_)
             | Operation::LeaseRevoke(_)
             | Operation::Expire(_) => {
-                return Some(self.store.as_mut()?.apply(operation).map_err(Error::Store));
+                return Some(self.store.as_mut()?.apply(entry).map_err(Error::Store));
             }
             Operation::CreateTopic(_)
             | Operation::DeleteTopic(_)
@@ -263,6 +264,8 @@ impl Model {
         let ranges = operations(txn).flat_map(|request| match request {
             Request::RequestRange(range) => vec![read(&range.key, &range.range_end)],
             Request::RequestPut(put) => self.of_put(put),
+            Request::RequestExpiringPut(put) => self.of_put(&put.to_put(0)),
+            Request::RequestIncrement(increment) => of_increment(&increment.key),
             Request::RequestDeleteRange(delete) => of_delete(delete),
             Request::RequestTxn(txn) => self.of_txn(txn),
         });
@@ -293,7 +296,9 @@ fn operations(txn: &TxnRequest) -> impl Iterator<Item = &Request> {
 fn adds_data(operation: &Operation) -> bool {
     fn has_put(txn: &TxnRequest) -> bool {
         operations(txn).any(|request| match request {
-            Request::RequestPut(_) => true,
+            Request::RequestPut(_)
+            | Request::RequestExpiringPut(_)
+            | Request::RequestIncrement(_) => true,
             Request::RequestTxn(txn) => has_put(txn),
             Request::RequestRange(_) | Request::RequestDeleteRange(_) => false,
         })

@@ -8,6 +8,7 @@ use bytes::Bytes;
 use quorate_auth::{Command, Error, Identity, PasswordHash, ROOT, TOPIC_PREFIX};
 use quorate_proto::authpb::Permission;
 use quorate_proto::entry::{ActivateAlarm, ClearAlarm, DeactivateAlarm, RaiseAlarm, TrimSessions};
+use quorate_replica::Release;
 use quorate_replica::sessions::{ClientId, RequestHeader};
 use quorate_state::{Entry, Operation, Principal, Request};
 
@@ -59,7 +60,7 @@ impl Generator {
                 let bytes_max = if self.has_retries { 0 } else { random.magnitude(1, 100_000) };
                 Operation::TrimSessions(TrimSessions { bytes_max })
             }
-            15..20 if self.has_retries => return self.retry(random),
+            15..20 if self.has_retries => return self.retry(turn.release, random),
             _ => return None,
         };
 
@@ -103,11 +104,12 @@ impl Generator {
     }
 
     /// Repeats a request after a new login. Sometimes another user asks for the saved reply.
-    fn retry(&self, random: &mut Random) -> Option<Entry> {
+    fn retry(&self, release: Release, random: &mut Random) -> Option<Entry> {
         let mut entry = self.sent.get(random.index(self.sent.len()))?.clone();
 
-        // Each attempt has its own time, and its own random bits for the id of a lease.
-        entry.lease_start_ms = requests::lease_start_ms(&entry.operation, random);
+        // Each attempt has its own random bits for the id of a lease. Its proposer also adds the
+        // other fields for leases again, perhaps after an upgrade.
+        entry = requests::with_lease_fields(entry, release, random);
         if let Operation::Increment(increment) = &mut entry.operation
             && increment.request.ttl != 0
         {

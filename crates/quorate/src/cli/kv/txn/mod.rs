@@ -7,9 +7,10 @@ mod syntax;
 use std::ffi::OsString;
 
 use clap::Args;
-use quorate_client::{Condition, PutOptions, QueueTxn, TxnFailure};
+use quorate_client::{Condition, QueueTxn, TxnFailure};
 
 use self::steps::Steps;
+use self::syntax::Dialect;
 use crate::cli::argument;
 use crate::cli::failure::Failure;
 use crate::cli::input;
@@ -22,12 +23,17 @@ Examples:
   quorate txn --check --if 'create(owner) = 0' --then 'put owner me' && echo created
   printf 'mod(\"a\") > \"0\"\\n\\ndel a\\n\\nput a 1\\n' | quorate txn
   quorate txn --if-missing \"$key\" --put \"$key\" \"$result\" --ack jobs 7 --send mails done
+  quorate txn --if 'value(stock) >= 1' --then 'increment stock -1' --put order/7 tea --ttl 24h
 
 Conditions: value(KEY), version(KEY), create(KEY), mod(KEY) or lease(KEY), then =, !=, < or >,
 then a value. Quote keys and values that contain spaces. A quote inside a word is ordinary text.
-Operations: put KEY VALUE [--lease ID], get KEY [END | --prefix], del KEY [END --range | --prefix].
-A del of the empty prefix needs --yes inside the operation. Do not build a condition or an operation
-from a variable, whose quotes would be parsed. --if-missing, --put and --send take text as it is.
+value(KEY) with <, >, <= or >= and an unquoted integer compares a counter, and a missing key counts
+as 0. All other values are compared as bytes, and so are numbers under the name etcdctl.
+
+Operations: put KEY VALUE [--lease ID | --ttl TTL], increment KEY [BY] [--ttl TTL],
+get KEY [END | --prefix], del KEY [END --range | --prefix]. A del of the empty prefix needs --yes
+inside the operation. Do not build a condition or an operation from a variable, whose quotes would
+be parsed. --if-missing, --put and --send take text as it is.
 
 If no flag names a part of the transaction, its three lists are read from standard input, as with
 etcdctl. Each item is a line, and an empty line ends a list. Flags and input cannot be combined.
@@ -47,8 +53,8 @@ const CONDITION_FALSE: u8 = 3;
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Txn {
     /// A condition; may be repeated
-    #[arg(long = "if", value_name = "CONDITION", value_parser = syntax::condition)]
-    conditions: Vec<Condition>,
+    #[arg(long = "if", value_name = "CONDITION")]
+    conditions: Vec<String>,
 
     /// Like --if 'version(KEY) = 0', but the key is not parsed; may be repeated
     #[arg(long, value_name = "KEY", allow_hyphen_values = true)]
@@ -60,6 +66,10 @@ pub(crate) struct Txn {
     /// Attach the keys of --put to this lease; the id is hexadecimal
     #[arg(long, value_name = "ID", value_parser = argument::parse_lease_id, requires = "put")]
     lease: Option<i64>,
+
+    /// Delete the keys of all puts after this time to live, in seconds or with a unit
+    #[arg(long, value_parser = argument::parse_ttl, conflicts_with = "lease")]
+    ttl: Option<i64>,
 
     /// An operation that runs otherwise; may be repeated
     #[arg(long = "else", value_name = "OPERATION")]
@@ -80,14 +90,18 @@ pub(crate) struct Txn {
 
 impl Txn {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let txn = self.of_keys(session)?;
         let has_topics = !self.ack.is_empty() || !self.send.is_empty();
+        let input = if has_topics || self.has_keys() {
+            None
+        } else {
+            Some(input::text("the transaction")?)
+        };
+        let txn = self.for_cluster(session, input.as_deref()).await?;
 
         let has_succeeded = if has_topics {
-            let txn = self.with_topics(txn)?;
-            transact(session, txn).await?
+            transact(session, self.with_topics(txn)?).await?
         } else {
-            let response = session.client.txn(or_from_input(txn, session)?).await?;
+            let response = session.client.txn(txn).await?;
             session.print(&response)?;
             response.succeeded
         };
@@ -98,33 +112,73 @@ impl Txn {
         Ok(())
     }
 
-    /// Returns the conditions and the operations that the flags describe.
-    fn of_keys(&self, session: &Session) -> Result<quorate_client::Txn, Failure> {
-        let parse = |text: &str| {
-            syntax::operation(text, session.is_etcdctl)
-                .map_err(|cause| Failure::usage(format!("invalid operation '{text}': {cause}")))
+    /// Returns whether a flag names a condition or an operation on keys.
+    fn has_keys(&self) -> bool {
+        let has_conditions = !self.conditions.is_empty() || !self.if_missing.is_empty();
+        has_conditions || !self.success.is_empty() || !self.failure.is_empty()
+    }
+
+    /// Returns the transaction over keys, in a form that the cluster knows if there is one.
+    async fn for_cluster(
+        &self,
+        session: &Session,
+        input: Option<&str>,
+    ) -> Result<quorate_client::Txn, Failure> {
+        let dialect = Dialect { is_etcdctl: session.is_etcdctl, has_counters: true, ttl: self.ttl };
+        let txn = self.of_keys(input, dialect)?;
+
+        if self.ttl.is_some() && txn == self.of_keys(input, Dialect { ttl: None, ..dialect })? {
+            return Err(Failure::usage(
+                "--ttl applies to puts, but no put of this transaction lacks an expiry; for a \
+                 counter, use --then 'increment KEY --ttl TTL'",
+            ));
+        }
+
+        let older = self.of_keys(input, Dialect { has_counters: false, ..dialect })?;
+        if older == txn || session.client.has_txn_extensions().await? { Ok(txn) } else { Ok(older) }
+    }
+
+    /// Returns the conditions and the operations of the `input`, or else those of the flags.
+    fn of_keys(
+        &self,
+        input: Option<&str>,
+        dialect: Dialect,
+    ) -> Result<quorate_client::Txn, Failure> {
+        if let Some(input) = input {
+            return of_input(input, dialect);
+        }
+
+        let condition = |text: &String| {
+            syntax::condition(text, dialect)
+                .map_err(|cause| Failure::usage(format!("invalid condition '{text}': {cause}")))
         };
-
-        let options = PutOptions::new().lease(self.lease.unwrap_or(0));
-        let success = self.success.operations(parse, &options)?;
-        let failure: Vec<_> =
-            self.failure.iter().map(|text| parse(text)).collect::<Result<_, _>>()?;
-
+        let conditions: Vec<_> = self.conditions.iter().map(condition).collect::<Result<_, _>>()?;
         let missing =
             self.if_missing.iter().cloned().map(argument::bytes).map(Condition::is_missing);
-        let txn = quorate_client::Txn::new().when(self.conditions.clone()).when(missing);
+
+        let operation = |text: &str| {
+            syntax::operation(text, dialect)
+                .map_err(|cause| Failure::usage(format!("invalid operation '{text}': {cause}")))
+        };
+        let options = dialect.put_options(self.lease.unwrap_or(0));
+        let success = self.success.operations(operation, &options)?;
+        let failure: Vec<_> =
+            self.failure.iter().map(|text| operation(text)).collect::<Result<_, _>>()?;
+
+        let txn = quorate_client::Txn::new().when(conditions).when(missing);
         Ok(txn.and_then(success).or_else(failure))
     }
 
     /// Adds the values of `--ack` and `--send`, which are pairs that begin with a topic.
     fn with_topics(&self, txn: quorate_client::Txn) -> Result<QueueTxn, Failure> {
-        // The author may have piped the operations in, and the job would end without them. We
-        // cannot look, because the standard input of a job is its message.
-        if txn == quorate_client::Txn::new() && self.send.is_empty() {
-            return Err(Failure::usage(
-                "with --ack, the transaction is not read from standard input, so it is empty; pass \
-                 all its conditions and operations as flags, or use 'quorate ack'",
-            ));
+        // The author may have piped the operations in, and they would be dropped. We cannot look,
+        // because the standard input of a job is its message. Both flags together forward a job.
+        if !self.has_keys() && (self.ack.is_empty() || self.send.is_empty()) {
+            let command = if self.send.is_empty() { "ack" } else { "send" };
+            return Err(Failure::usage(format!(
+                "with --{command}, the transaction is not read from standard input, so it is \
+                 empty; pass all its conditions and operations as flags, or use 'quorate {command}'"
+            )));
         }
 
         let mut txn = QueueTxn::new(txn);
@@ -163,19 +217,10 @@ async fn transact(session: &Session, txn: QueueTxn) -> Result<bool, Failure> {
     Ok(response.txn.succeeded)
 }
 
-/// Returns the transaction of the flags. Without flags, it reads standard input, as etcdctl does.
-fn or_from_input(
-    txn: quorate_client::Txn,
-    session: &Session,
-) -> Result<quorate_client::Txn, Failure> {
-    let empty = quorate_client::Txn::new();
-    if txn != empty {
-        return Ok(txn);
-    }
-
-    let text = input::text("the transaction")?;
-    let txn = syntax::parse(&text, session.is_etcdctl)?;
-    if txn == empty {
+/// Parses the transaction on standard input, as etcdctl does.
+fn of_input(input: &str, dialect: Dialect) -> Result<quorate_client::Txn, Failure> {
+    let txn = syntax::parse(input, dialect)?;
+    if txn == quorate_client::Txn::new() {
         return Err(Failure::new("the transaction is empty; see 'quorate txn --help'"));
     }
     Ok(txn)

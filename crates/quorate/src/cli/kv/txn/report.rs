@@ -25,6 +25,7 @@ impl Report for TxnResponse {
                 Response::ResponsePut(put) => put.simple(style, out),
                 Response::ResponseRange(range) => Found::pairs(range).simple(style, out),
                 Response::ResponseDeleteRange(delete) => delete.simple(style, out),
+                Response::ResponseIncrement(sum) => text(out, sum.value),
                 Response::ResponseTxn(txn) => txn.simple(style, out),
             }
         }
@@ -75,6 +76,12 @@ struct Operation<'a> {
     response: Variant<'a>,
 }
 
+/// The result of an increment.
+#[derive(Serialize)]
+struct Sum {
+    value: i64,
+}
+
 /// The result of an operation, in a field that names its kind.
 struct Variant<'a> {
     result: &'a Response,
@@ -93,6 +100,9 @@ impl Serialize for Variant<'_> {
             }
             Response::ResponseDeleteRange(delete) => {
                 map.serialize_entry("response_delete_range", &delete.json(style))?;
+            }
+            Response::ResponseIncrement(sum) => {
+                map.serialize_entry("response_increment", &Sum { value: sum.value })?;
             }
             Response::ResponseTxn(txn) => map.serialize_entry("response_txn", &txn.json(style))?,
         }

@@ -23,6 +23,10 @@ enum Step {
 }
 
 impl Steps {
+    pub(super) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Returns the operations. `parse` reads those of `--then`, and `options` apply to `--put`.
     pub(super) fn operations(
         &self,

@@ -4,10 +4,9 @@
 //! misspelled `if` would write without a condition.
 
 use bytes::Bytes;
-use quorate_proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{
-    Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest,
+    DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnIncrement, TxnRequest,
 };
 use quorate_proto::v1::{AckRequest, AppendRequest, TransactRequest};
 use quorate_queue::Error::{AckCount, TooManyMessages};
@@ -16,35 +15,39 @@ use quorate_store::Error::TooManyOps;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
+use super::conditions::{self, Dialect};
+use super::fields::{either, missing, object};
 use crate::common::{KeyRange, prefix_range};
 use crate::rest::error::ApiError;
+use crate::rest::kv::expiry::expiring;
 use crate::rest::kv::op;
-use crate::rest::lease::LeaseId;
-use crate::rest::request::encoding::{Encoding, decode_base64};
+use crate::rest::kv::past::Revision;
+use crate::rest::lease::{LeaseId, Ttl};
+use crate::rest::request::encoding::Encoding;
 use crate::rest::request::{self, bad_json, present};
 
 const EXAMPLE: &str =
     r#"{"if":[{"key":"a","exists":false}],"then":[{"put":{"key":"a","value":7}}]}"#;
-const COMPARISON_EXAMPLE: &str = r#"comparisons such as {"key":"a","revision":41}"#;
 const OPERATION_EXAMPLE: &str =
     r#"operations such as {"put":{"key":"a","value":7}} or {"delete":{"prefix":"a/"}}"#;
+const INCREMENT_EXAMPLE: &str = r#"increments such as {"increment":{"key":"stock","by":-1}}"#;
 const ACK_EXAMPLE: &str = r#"acknowledgements such as {"topic":"jobs","delivery":1}"#;
 const SEND_EXAMPLE: &str = r#"messages such as {"topic":"jobs","message":"first"}"#;
 
 /// Parses a transaction whose lists of comparisons and operations have at most `ops_max` elements.
 pub(super) fn parse(
     body: &[u8],
-    encoding: Encoding,
+    dialect: Dialect,
     ops_max: usize,
 ) -> Result<TransactRequest, ApiError> {
     let Lists { comparisons, then, otherwise, ack, send } = request::json(body, EXAMPLE)?;
 
     let mut compare = Vec::new();
     for raw in elements(comparisons, ops_max, TooManyOps)? {
-        let comparison: Comparison<'_> = object(raw, COMPARISON_EXAMPLE)?;
-        compare.push(comparison.into_compare(encoding)?);
+        compare.push(conditions::parse(raw, dialect)?);
     }
 
+    let encoding = dialect.encoding;
     let success = parse_operations(then, encoding, ops_max)?;
     let failure = parse_operations(otherwise, encoding, ops_max)?;
     let acks = parse_acks(ack)?;
@@ -69,98 +72,6 @@ struct Lists<'a> {
     send: Option<&'a RawValue>,
 }
 
-/// An element of `if`.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Comparison<'a> {
-    key: Option<String>,
-    key_base64: Option<String>,
-    #[serde(default)]
-    is: Relation,
-    revision: Option<i64>,
-    create_revision: Option<i64>,
-    version: Option<i64>,
-    #[serde(borrow, default, deserialize_with = "present")]
-    value: Option<&'a RawValue>,
-    value_base64: Option<String>,
-    exists: Option<bool>,
-}
-
-/// The relation of a key's property to the operand.
-#[derive(Clone, Copy, Default, Deserialize)]
-enum Relation {
-    #[default]
-    #[serde(rename = "=")]
-    Equal,
-    #[serde(rename = "!=")]
-    NotEqual,
-    #[serde(rename = "<")]
-    Less,
-    #[serde(rename = ">")]
-    Greater,
-}
-
-impl Comparison<'_> {
-    fn into_compare(self, encoding: Encoding) -> Result<Compare, ApiError> {
-        let key = either("key", self.key.map(Bytes::from), self.key_base64)?;
-        let key = key.ok_or_else(|| missing("key", COMPARISON_EXAMPLE))?;
-        let value = self.value.map(|raw| encoding.bytes(raw)).transpose()?;
-        let value = either("value", value, self.value_base64)?;
-
-        // The creation revision of a missing key is 0.
-        let operands = [
-            self.revision.map(TargetUnion::ModRevision),
-            self.create_revision.map(TargetUnion::CreateRevision),
-            self.version.map(TargetUnion::Version),
-            value.map(TargetUnion::Value),
-            self.exists.map(|_| TargetUnion::CreateRevision(0)),
-        ];
-        let mut operands = operands.into_iter().flatten();
-        let operand = operands.next();
-        let (Some(operand), None) = (operand, operands.next()) else {
-            return Err(ApiError::bad_request(
-                "a comparison needs exactly one of revision, create_revision, version, value and \
-                 exists; use a separate comparison for each",
-            ));
-        };
-
-        Ok(Compare {
-            result: result_of(self.is, self.exists)?.into(),
-            target: target_of(&operand).into(),
-            key,
-            target_union: Some(operand),
-            ..Compare::default()
-        })
-    }
-}
-
-/// Converts a relation. With `exists`, the result applies to the creation revision and 0.
-fn result_of(relation: Relation, exists: Option<bool>) -> Result<CompareResult, ApiError> {
-    match (relation, exists) {
-        (Relation::Equal, None | Some(false)) | (Relation::NotEqual, Some(true)) => {
-            Ok(CompareResult::Equal)
-        }
-        (Relation::NotEqual, None | Some(false)) | (Relation::Equal, Some(true)) => {
-            Ok(CompareResult::NotEqual)
-        }
-        (Relation::Less, None) => Ok(CompareResult::Less),
-        (Relation::Greater, None) => Ok(CompareResult::Greater),
-        (Relation::Less | Relation::Greater, Some(_)) => {
-            Err(ApiError::bad_request("exists has no order; compare it with = or !="))
-        }
-    }
-}
-
-fn target_of(operand: &TargetUnion) -> CompareTarget {
-    match operand {
-        TargetUnion::ModRevision(_) => CompareTarget::Mod,
-        TargetUnion::CreateRevision(_) => CompareTarget::Create,
-        TargetUnion::Version(_) => CompareTarget::Version,
-        TargetUnion::Value(_) => CompareTarget::Value,
-        TargetUnion::Lease(_) => CompareTarget::Lease,
-    }
-}
-
 /// An element of `then` or `else`. Exactly one field must be present.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -171,6 +82,8 @@ struct Operation<'a> {
     delete: Option<&'a RawValue>,
     #[serde(borrow)]
     get: Option<&'a RawValue>,
+    #[serde(borrow)]
+    increment: Option<&'a RawValue>,
 }
 
 fn parse_operations(
@@ -186,21 +99,17 @@ fn parse_operations(
 }
 
 fn parse_operation(raw: &RawValue, encoding: Encoding) -> Result<Request, ApiError> {
-    let Operation { put, delete, get } = object(raw, OPERATION_EXAMPLE)?;
+    let Operation { put, delete, get, increment } = object(raw, OPERATION_EXAMPLE)?;
 
-    match (put, delete, get) {
-        (Some(put), None, None) => Ok(Request::RequestPut(parse_put(put, encoding)?)),
-        (None, Some(delete), None) => {
-            let KeyRange { start, end } = parse_keys(delete, Purpose::Delete)?;
-            let delete = DeleteRangeRequest { key: start, range_end: end, prev_kv: false };
-            Ok(Request::RequestDeleteRange(delete))
-        }
-        (None, None, Some(get)) => {
-            let KeyRange { start, end } = parse_keys(get, Purpose::Get)?;
-            let range = RangeRequest { key: start, range_end: end, ..RangeRequest::default() };
-            Ok(Request::RequestRange(range))
-        }
-        _ => Err(bad_json(&"expected exactly one of put, delete and get", OPERATION_EXAMPLE)),
+    match (put, delete, get, increment) {
+        (Some(put), None, None, None) => parse_put(put, encoding),
+        (None, Some(delete), None, None) => parse_delete(delete),
+        (None, None, Some(get), None) => parse_get(get),
+        (None, None, None, Some(increment)) => parse_increment(increment),
+        _ => Err(bad_json(
+            &"expected exactly one of put, delete, get and increment",
+            OPERATION_EXAMPLE,
+        )),
     }
 }
 
@@ -214,20 +123,46 @@ struct Put<'a> {
     value: Option<&'a RawValue>,
     value_base64: Option<String>,
     lease: Option<LeaseId>,
+    ttl: Option<Ttl>,
 }
 
-fn parse_put(raw: &RawValue, encoding: Encoding) -> Result<PutRequest, ApiError> {
-    let Put { key, key_base64, value, value_base64, lease } = object(raw, OPERATION_EXAMPLE)?;
+fn parse_put(raw: &RawValue, encoding: Encoding) -> Result<Request, ApiError> {
+    let Put { key, key_base64, value, value_base64, lease, ttl } = object(raw, OPERATION_EXAMPLE)?;
     let key = either("key", key.map(Bytes::from), key_base64)?;
     let value = value.map(|raw| encoding.bytes(raw)).transpose()?;
     let value = either("value", value, value_base64)?;
 
-    Ok(PutRequest {
+    let put = PutRequest {
         key: key.ok_or_else(|| missing("key", OPERATION_EXAMPLE))?,
         value: value.ok_or_else(|| missing("value", OPERATION_EXAMPLE))?,
         lease: lease.map_or(0, |LeaseId(id)| id),
         ..PutRequest::default()
-    })
+    };
+    match ttl {
+        Some(ttl) => expiring(&put, ttl),
+        None => Ok(Request::RequestPut(put)),
+    }
+}
+
+/// The argument of `increment`.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct Increment {
+    key: Option<String>,
+    key_base64: Option<String>,
+    by: Option<i64>,
+    ttl: Option<Ttl>,
+}
+
+fn parse_increment(raw: &RawValue) -> Result<Request, ApiError> {
+    let Increment { key, key_base64, by, ttl } = object(raw, INCREMENT_EXAMPLE)?;
+    let key = either("key", key.map(Bytes::from), key_base64)?;
+
+    Ok(Request::RequestIncrement(TxnIncrement {
+        key: key.ok_or_else(|| missing("key", INCREMENT_EXAMPLE))?,
+        by: by.unwrap_or(1),
+        ttl: ttl.map_or(0, |Ttl(ttl)| ttl),
+    }))
 }
 
 /// The argument of `delete` and `get`.
@@ -241,34 +176,56 @@ struct Keys {
     /// The consent to delete all keys with an empty prefix.
     #[serde(default)]
     all: bool,
+    /// The revision that a `get` reads.
+    revision: Option<Revision>,
 }
 
-/// The operation for which keys are selected.
-#[derive(Clone, Copy, PartialEq, Eq)]
-enum Purpose {
-    Delete,
-    Get,
-}
+impl Keys {
+    /// Returns the key or the prefix. As in etcd, the range of a single key has an empty end.
+    fn into_range(self) -> Result<KeyRange, ApiError> {
+        let key = either("key", self.key.map(Bytes::from), self.key_base64)?;
+        let prefix = either("prefix", self.prefix.map(Bytes::from), self.prefix_base64)?;
 
-/// Parses a key or a prefix. As in etcd, the range of a single key has an empty end.
-fn parse_keys(raw: &RawValue, purpose: Purpose) -> Result<KeyRange, ApiError> {
-    let Keys { key, key_base64, prefix, prefix_base64, all } = object(raw, OPERATION_EXAMPLE)?;
-    let key = either("key", key.map(Bytes::from), key_base64)?;
-    let prefix = either("prefix", prefix.map(Bytes::from), prefix_base64)?;
-
-    match (key, prefix) {
-        (Some(key), None) => Ok(KeyRange { start: key, end: Bytes::new() }),
-        (None, Some(prefix)) if prefix.is_empty() && purpose == Purpose::Delete && !all => {
-            Err(ApiError::bad_request(
-                "the prefix of a delete is empty, which selects all keys, so nothing has changed; \
-                 add \"all\":true beside it to delete everything",
-            ))
-        }
-        (None, Some(prefix)) => Ok(prefix_range(&prefix)),
-        (None, None) | (Some(_), Some(_)) => {
-            Err(bad_json(&"expected exactly one of key and prefix", OPERATION_EXAMPLE))
+        match (key, prefix) {
+            (Some(key), None) => Ok(KeyRange { start: key, end: Bytes::new() }),
+            (None, Some(prefix)) => Ok(prefix_range(&prefix)),
+            (None, None) | (Some(_), Some(_)) => {
+                Err(bad_json(&"expected exactly one of key and prefix", OPERATION_EXAMPLE))
+            }
         }
     }
+
+    fn has_empty_prefix(&self) -> bool {
+        self.prefix.iter().chain(&self.prefix_base64).any(String::is_empty)
+    }
+}
+
+fn parse_delete(raw: &RawValue) -> Result<Request, ApiError> {
+    let keys: Keys = object(raw, OPERATION_EXAMPLE)?;
+    if keys.has_empty_prefix() && !keys.all {
+        return Err(ApiError::bad_request(
+            "the prefix of a delete is empty, which selects all keys, so nothing has changed; add \
+             \"all\":true beside it to delete everything",
+        ));
+    }
+    if keys.revision.is_some() {
+        return Err(ApiError::bad_request(
+            "a delete has no revision; to depend on one, compare it in the list \"if\"",
+        ));
+    }
+
+    let KeyRange { start, end } = keys.into_range()?;
+    let delete = DeleteRangeRequest { key: start, range_end: end, prev_kv: false };
+    Ok(Request::RequestDeleteRange(delete))
+}
+
+fn parse_get(raw: &RawValue) -> Result<Request, ApiError> {
+    let keys: Keys = object(raw, OPERATION_EXAMPLE)?;
+    let revision = keys.revision.map_or(0, |Revision(revision)| revision);
+
+    let KeyRange { start, end } = keys.into_range()?;
+    let range = RangeRequest { key: start, range_end: end, revision, ..RangeRequest::default() };
+    Ok(Request::RequestRange(range))
 }
 
 /// An element of `ack`.
@@ -339,35 +296,51 @@ fn elements(
     request::list(list, length_max, too_long, EXAMPLE)
 }
 
-fn object<'a, T: Deserialize<'a>>(raw: &'a RawValue, example: &str) -> Result<T, ApiError> {
-    request::json(raw.get().as_bytes(), example)
-}
-
-/// Returns the bytes of the field `name`, or of its twin in base64. Fails if both are present.
-fn either(
-    name: &str,
-    plain: Option<Bytes>,
-    base64: Option<String>,
-) -> Result<Option<Bytes>, ApiError> {
-    match (plain, base64) {
-        (plain, None) => Ok(plain),
-        (None, Some(text)) => decode_base64(&text).map(Some),
-        (Some(_), Some(_)) => {
-            Err(ApiError::bad_request(format!("{name} and {name}_base64: send one of the two")))
-        }
-    }
-}
-
-fn missing(name: &str, example: &str) -> ApiError {
-    bad_json(&format!("missing field `{name}`"), example)
-}
-
 #[cfg(test)]
 mod tests {
+    use quorate_proto::etcdserverpb::CounterBounds;
+    use quorate_proto::etcdserverpb::compare::TargetUnion;
+
     use super::*;
 
     fn parsed(body: &str) -> Result<TransactRequest, String> {
-        parse(body.as_bytes(), Encoding::Json, 2).map_err(ApiError::text)
+        let dialect = Dialect { encoding: Encoding::Json, has_counters: true };
+        parse(body.as_bytes(), dialect, 2).map_err(ApiError::text)
+    }
+
+    /// Returns the operand of a condition on the value of a key.
+    fn operand(relation: &str, value: &str, has_counters: bool) -> TargetUnion {
+        let body = format!(r#"{{"if":[{{"key":"a","is":"{relation}","value":{value}}}]}}"#);
+        let dialect = Dialect { encoding: Encoding::Json, has_counters };
+        let request = parse(body.as_bytes(), dialect, 2).map_err(ApiError::text).unwrap();
+        request.txn.unwrap().compare.remove(0).target_union.unwrap()
+    }
+
+    #[test]
+    fn only_an_order_with_a_number_compares_a_counter() {
+        let counter = |min, max| TargetUnion::Counter(CounterBounds { min, max });
+        let bytes = |text: &'static str| TargetUnion::Value(text.into());
+
+        for (relation, value, expected) in [
+            (">", "30", counter(Some(31), None)),
+            (">=", "-30", counter(Some(-30), None)),
+            ("<", "0", counter(None, Some(-1))),
+            ("<=", "30", counter(None, Some(30))),
+            ("=", "30", bytes("30")),
+            ("!=", "1.5", bytes("1.5")),
+            (">", r#""b""#, bytes("b")),
+        ] {
+            assert_eq!(operand(relation, value, true), expected, "{relation} {value}");
+        }
+    }
+
+    #[test]
+    fn an_older_cluster_version_compares_bytes_only_where_their_order_is_right() {
+        for relation in ["<", ">"] {
+            assert_eq!(operand(relation, "0", false), TargetUnion::Value("0".into()));
+            assert!(matches!(operand(relation, "1", false), TargetUnion::Counter(_)));
+        }
+        assert!(matches!(operand(">=", "0", false), TargetUnion::Counter(_)));
     }
 
     #[test]
@@ -402,12 +375,17 @@ mod tests {
             (r#"{"if":[{"key":"a","version":1,"value":null}]}"#, "exactly one of revision"),
             (r#"{"if":[{"version":1}]}"#, "missing field `key`"),
             (r#"{"if":[{"key":"a","exists":true,"is":"<"}]}"#, "has no order"),
-            (r#"{"if":[{"key":"a","version":1,"is":">="}]}"#, "unknown value `>=`"),
+            (r#"{"if":[{"key":"a","version":1,"is":">="}]}"#, "only counters"),
+            (r#"{"if":[{"key":"a","value":"1","is":"<="}]}"#, "only counters"),
+            (r#"{"if":[{"key":"a","value":1.5,"is":"<"}]}"#, "64-bit integer"),
+            (r#"{"if":[{"key":"a","value":9223372036854775808,"is":">"}]}"#, "64-bit integer"),
+            (r#"{"then":[{"increment":{"by":1}}]}"#, "missing field `key`"),
+            (r#"{"then":[{"delete":{"key":"a","revision":1}}]}"#, "has no revision"),
             (r#"{"then":[{}]}"#, "exactly one of put"),
             (r#"{"then":[{"get":{"key":"a"},"delete":{"key":"a"}}]}"#, "exactly one of put"),
             (r#"{"then":[{"delete":{}}]}"#, "exactly one of key and prefix"),
             (r#"{"then":[{"put":{"key":"a"}}]}"#, "missing field `value`"),
-            (r#"{"then":[{"put":{"key":"a","value":1,"ttl":1}}]}"#, "unknown field `ttl`"),
+            (r#"{"then":[{"put":{"key":"a","value":1,"ttl":1,"lease":"7"}}]}"#, "one of the two"),
             (r#"{"else":[{"get":{"key":"a","key_base64":"YQ=="}}]}"#, "one of the two"),
             (r#"{"send":[{"topic":"t","message_base64":"*"}]}"#, "invalid base64"),
             (r#"{"ack":[{"topic":"t"}]}"#, "missing field `delivery`"),

@@ -1,6 +1,8 @@
 //! `POST /txn`: comparisons, operations on keys, acknowledgements and sends, all or nothing.
 
 mod body;
+mod conditions;
+mod fields;
 
 use std::ops::Range;
 
@@ -10,12 +12,14 @@ use bytes::Bytes;
 use quorate_proto::etcdserverpb::{ResponseOp, TxnResponse, response_op};
 use quorate_proto::mvccpb::KeyValue;
 use quorate_proto::v1::{TransactRequest, TransactResponse};
+use quorate_replica::Release;
 use quorate_replica::sessions::RequestHeader;
 
-use super::expiry::{Expiry, keep_leases};
+use self::conditions::Dialect;
+use super::expiry::{Expiry, expire_puts, keep_leases};
 use super::fence::FencingToken;
 use super::listing::write_listed_pair;
-use crate::api::queue;
+use crate::api::transactions;
 use crate::common::Error;
 use crate::member::Call;
 use crate::rest::json::Json;
@@ -25,21 +29,29 @@ use crate::rest::{Parsed, Reply, parse, request, response};
 
 /// Handles `POST /txn`. A failed comparison is a result, and not an error.
 pub(crate) async fn run(call: Call, request: Request) -> Reply {
-    // The router has rejected `ttl` and `lease`, which this route lacks.
     let expiry = Expiry::of(request.uri())?;
     let fence = FencingToken::of(request.uri())?;
     let Parsed { session, encoding, body: text } = Parsed::of(&call, request).await?;
 
     let ops_max = call.member.settings.limits.txn_ops_max;
-    let mut request = parse(&call, text, move |text| body::parse(text, encoding, ops_max)).await?;
+    let dialect = Dialect { encoding, has_counters: call.has_release(Release::V0_6).await? };
+    let mut request = parse(&call, text, move |text| body::parse(text, dialect, ops_max)).await?;
     let _charge = request::charge_lists(&call, list_bytes(&request))?;
 
     // This comes first, because a fence moves the failure branch into a nested transaction.
-    if let (Expiry::Kept, Some(txn)) = (expiry, &mut request.txn) {
-        keep_leases(txn)?;
+    let keys = request.txn.get_or_insert_default();
+    match expiry {
+        // The router has rejected `lease`, which this route lacks.
+        Expiry::Never | Expiry::With(_) => {}
+        Expiry::Kept => keep_leases(keys)?,
+        Expiry::After(ttl) => {
+            // An empty transaction is checked too, so that a client can learn the cluster version.
+            call.member.require_release(Release::V0_6).await?;
+            expire_puts(keys, ttl)?;
+        }
     }
     if let Some(fence) = &fence {
-        fence.guard_branches(request.txn.get_or_insert_default());
+        fence.guard_branches(keys);
     }
 
     let Executed { mut txn, ids } = execute(&call, session, request).await?;
@@ -79,7 +91,7 @@ async fn execute(
     request: TransactRequest,
 ) -> Result<Executed, Error> {
     let counts: Vec<_> = request.appends.iter().map(|append| append.messages.len()).collect();
-    let TransactResponse { txn, appends } = queue::transact(call, session, request).await?;
+    let TransactResponse { txn, appends } = transactions::run(call, session, request).await?;
 
     let mut ids = Vec::with_capacity(appends.len());
     for (append, count) in appends.into_iter().zip(counts) {
@@ -92,16 +104,20 @@ async fn execute(
 enum Outcome {
     Put,
     Deleted(i64),
+    Sum(i64),
     Pairs(Vec<KeyValue>),
 }
 
 impl Outcome {
     fn of(operation: ResponseOp) -> Result<Self, Error> {
-        use response_op::Response::{ResponseDeleteRange, ResponsePut, ResponseRange, ResponseTxn};
+        use response_op::Response::{
+            ResponseDeleteRange, ResponseIncrement, ResponsePut, ResponseRange, ResponseTxn,
+        };
 
         match operation.response {
             Some(ResponsePut(_)) => Ok(Self::Put),
             Some(ResponseDeleteRange(removed)) => Ok(Self::Deleted(removed.deleted)),
+            Some(ResponseIncrement(sum)) => Ok(Self::Sum(sum.value)),
             Some(ResponseRange(found)) => Ok(Self::Pairs(found.kvs)),
             Some(ResponseTxn(_)) | None => Err(Error::Mismatch),
         }
@@ -112,6 +128,7 @@ impl Outcome {
         match self {
             Self::Put => json,
             Self::Deleted(count) => json.field("deleted", count),
+            Self::Sum(value) => json.field("value", value),
             Self::Pairs(pairs) => json.name("pairs").array(pairs, move |json, pair| {
                 write_listed_pair(json, pair, false, encoding);
             }),
