@@ -18,10 +18,11 @@ use tonic::{Request, Response};
 use crate::api::maintenance::leader::{self, Move};
 use crate::api::maintenance::snapshot::{self, Format};
 use crate::api::{Responses, cluster, elections, kv, leases, maintenance};
+use crate::common::duration::parse_duration;
 use crate::common::{CLUSTER_VERSION, Error, session};
 use crate::member::Call;
 
-/// The maximum staleness of a read, as an integer with a unit, such as `250ms`.
+/// The maximum staleness of a read, as a duration such as `250ms`.
 ///
 /// The member reads its local state if that state includes every write that was acknowledged
 /// earlier than this. Otherwise it contacts the leader, as for a linearizable read. The option
@@ -198,27 +199,11 @@ fn snapshot_format(metadata: &MetadataMap) -> Result<Format, Error> {
 fn staleness(metadata: &MetadataMap) -> Result<Option<Duration>, Error> {
     let Some(value) = metadata.get(STALENESS) else { return Ok(None) };
 
-    let Some(staleness) = value.to_str().ok().and_then(parse_staleness) else {
-        let advice = "use a whole number and a unit (ms, s, m or h), such as 250ms";
+    let Some(staleness) = value.to_str().ok().and_then(parse_duration) else {
+        let advice = "use a number and a unit, such as 250ms";
         return Err(Error::Invalid(format!("invalid {STALENESS} {value:?}; {advice}")));
     };
     Ok(Some(staleness))
-}
-
-/// Parses a whole number that is followed by a unit.
-fn parse_staleness(text: &str) -> Option<Duration> {
-    let unit_start = text.find(|character: char| !character.is_ascii_digit())?;
-    let (number, unit) = text.split_at(unit_start);
-
-    let number: u64 = number.parse().ok()?;
-    let unit_ms = match unit {
-        "ms" => 1,
-        "s" => 1000,
-        "m" => 60 * 1000,
-        "h" => 60 * 60 * 1000,
-        _ => return None,
-    };
-    Some(Duration::from_millis(number.checked_mul(unit_ms)?))
 }
 
 #[cfg(test)]
@@ -234,7 +219,7 @@ mod tests {
     #[test]
     fn a_number_and_a_unit_are_an_age() {
         let ms = |count| Some(Duration::from_millis(count));
-        for (text, age) in [("250ms", 250), ("0ms", 0), ("2s", 2000), ("1m", 60_000)] {
+        for (text, age) in [("250ms", 250), ("0ms", 0), ("1.5s", 1500), ("1m30s", 90_000)] {
             assert_eq!(parse_header(text).unwrap(), ms(age), "{text}");
         }
         assert_eq!(staleness(&MetadataMap::new()).unwrap(), None);
@@ -242,7 +227,7 @@ mod tests {
 
     #[test]
     fn invalid_values_are_rejected_with_an_example() {
-        for bad in ["", "250", "ms", "-1s", "1.5s", "2 s", "250MS", "99999999999999999999h"] {
+        for bad in ["", "250", "ms", "-1s", "2 s", "250MS", "99999999999999999999h"] {
             let Err(Error::Invalid(text)) = parse_header(bad) else { panic!("{bad}") };
             assert!(text.contains("such as 250ms"), "{text}");
         }
