@@ -190,13 +190,16 @@ impl Resident {
         self.capacity
     }
 
-    /// Returns the memory that one large response may use beside that of the last sample.
+    /// Returns the memory that one large response may add to the resident memory.
+    ///
+    /// The response must leave the reserve free. If all keys are deleted while it is sent, a
+    /// quarter of the reserve must still remain. That is enough, because the response soon ends.
     pub(super) fn response_bytes_max(&self) -> u64 {
-        // A response is short-lived, so a delete beside it needs only a quarter of the reserve.
         let reserve = self.limit / RESERVE_DIVISOR;
-        let reserve = reserve.max(self.last.keys * DELETE_BYTES + reserve / 4);
+        let tombstones_of_all_keys = self.last.keys * DELETE_BYTES;
+        let kept_free = reserve.max(tombstones_of_all_keys + reserve / 4);
 
-        let available = self.limit.saturating_sub(reserve + self.last.resident);
+        let available = self.limit.saturating_sub(self.last.resident + kept_free);
         available.max(self.limit / RESPONSE_MIN_DIVISOR)
     }
 
