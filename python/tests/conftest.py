@@ -1,6 +1,7 @@
 """Fixtures: a shared cluster and a unique key prefix for each test."""
 
 import os
+import resource
 from pathlib import Path
 from typing import Iterator
 
@@ -60,6 +61,15 @@ def prefix(request: pytest.FixtureRequest) -> str:
 def d(cluster: Cluster, prefix: str) -> DistDict[str]:
     """An empty dictionary."""
     return DistDict(cluster, prefix=prefix)
+
+
+@pytest.fixture
+def many_sockets():
+    """Lets the process open a few thousand sockets until the test ends."""
+    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
+    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 4096), hard))
+    yield
+    resource.setrlimit(resource.RLIMIT_NOFILE, (soft, hard))
 
 
 @pytest.fixture

@@ -5,7 +5,6 @@ import math
 import os
 import queue
 import random
-import resource
 import subprocess
 import sys
 import threading
@@ -128,13 +127,12 @@ async def test_a_message_for_a_cancelled_call_keeps_its_place(
         await q.get(timeout=0.01)
 
 
+@pytest.mark.usefixtures("many_sockets")
 @in_loop
 async def test_idle_consumers_need_no_threads_and_no_log_entries(
     program: Path, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("quorate._queue.topic._WAIT_SECONDS", 1.0)
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 4096), hard))
 
     # The timers of other tests would write to the log of the shared cluster.
     members = Members(program, tmp_path, count=1)

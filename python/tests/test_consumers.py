@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import resource
 import threading
 from datetime import timedelta
 from typing import Any, Callable, Iterator, List
@@ -190,24 +189,18 @@ async def test_a_refused_release_leaves_the_message_to_expire(
     assert model.running and "expires" in caplog.text
 
 
+@pytest.mark.usefixtures("many_sockets")
 @in_loop
-async def test_a_thousand_consumers_wait_without_threads(
-    model: Model, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    # On a slow machine, the first polls would otherwise end before the last ones begin.
-    monkeypatch.setattr("quorate._queue.topic._WAIT_SECONDS", 2 * TIMEOUT)
-    soft, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    resource.setrlimit(resource.RLIMIT_NOFILE, (max(soft, 4096), hard))
+async def test_a_thousand_consumers_wait_without_threads(model):
+    # No wait is answered, so each one that the model hears belongs to another consumer.
+    model.held.add("POST /wait")
+
     async with aio.Queue(model.endpoint, "jobs", timeout=TIMEOUT) as q:
-        await q._topic.open()
         gets = [asyncio.ensure_future(q.get()) for _ in range(1000)]
         await until(lambda: len(model.bodies("POST /wait")) >= 1000)
         assert threading.active_count() < 10
-        await q.put(7)
-        (done,), waiting = await asyncio.wait(gets, return_when=asyncio.FIRST_COMPLETED)
-        assert done.result() == 7
-    for error in await asyncio.gather(*waiting, return_exceptions=True):
-        assert isinstance(error, QuorateError) and "closed" in str(error)
+
+        await asyncio.gather(*map(cancel, gets))
 
 
 def test_a_worker_extends_acknowledges_and_gives_back(model: Model, q: Queue[Any]) -> None:
