@@ -25,7 +25,6 @@ pub(crate) mod login;
 pub(crate) mod queue;
 pub(crate) mod request;
 pub(crate) mod response;
-pub(crate) mod usage;
 
 use std::borrow::Cow;
 use std::convert::Infallible;

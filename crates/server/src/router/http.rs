@@ -13,13 +13,13 @@ use quorate_http::upload::discard;
 use super::authenticate;
 use super::cors::Cors;
 use super::paths::Match;
+use super::usage::{wrong_path, wrong_verb};
 use crate::common::endpoints::{Class, Rule, Size};
 use crate::limits::sizes;
 use crate::member::measurements::Measurements;
 use crate::member::{Arrival, Call, LocalMember};
 use crate::rest::error::{ApiError, with_denial_cause};
 use crate::rest::request::{check_unused_body, is_long_poll, parameters};
-use crate::rest::usage::{wrong_path, wrong_verb};
 use crate::status::Shared;
 use crate::status::scrape::MayListTopics;
 

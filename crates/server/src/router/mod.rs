@@ -19,5 +19,6 @@ mod paths;
 pub(crate) mod peer_calls;
 pub(crate) mod peer_members;
 mod routes;
+mod usage;
 
 pub(crate) use self::dispatch::Router;

@@ -7,9 +7,9 @@ use std::sync::LazyLock;
 use axum::http::{Method, StatusCode};
 use serde_json::Value;
 
-use super::OPENAPI;
-use super::error::ApiError;
-use super::request::parameters::operations;
+use crate::rest::OPENAPI;
+use crate::rest::error::ApiError;
+use crate::rest::request::parameters::operations;
 
 /// The example of each documented route.
 static EXAMPLES: LazyLock<Vec<Example>> = LazyLock::new(|| {
@@ -60,7 +60,7 @@ impl Example {
 /// Returns the 405 error for a `verb` that `path` lacks. The router adds the `Allow` header.
 ///
 /// `path` is that of the table of routes, such as `/kv/{*key}`.
-pub(crate) fn wrong_verb(verb: &Method, path: &str) -> ApiError {
+pub(super) fn wrong_verb(verb: &Method, path: &str) -> ApiError {
     let path = path.replace("{*", "{");
 
     // Either the verb is wrong, as in `POST /kv/K`, or the path, as in `PUT /topic/T`.
@@ -76,7 +76,7 @@ pub(crate) fn wrong_verb(verb: &Method, path: &str) -> ApiError {
 }
 
 /// Returns the 404 error for a `path` that no route serves.
-pub(crate) fn wrong_path(verb: &Method, path: &str) -> ApiError {
+pub(super) fn wrong_path(verb: &Method, path: &str) -> ApiError {
     let with_verb =
         commands(verb, |example| example.is_related_to(path) && example.verb == verb.as_str());
     let related = with_verb.or_else(|| commands(verb, |example| example.is_related_to(path)));
