@@ -112,7 +112,8 @@ async fn parse<T: Send + 'static>(
     decoders.decode(call.owner(), body.len(), move || parser(&body)).await?
 }
 
-/// The OpenAPI document. It is written by hand, and tests compare it with the server.
+/// The OpenAPI document. It is written by hand, and only tests parse it, to compare it with the
+/// server.
 pub(crate) const OPENAPI: &str = include_str!("openapi.json");
 
 /// Handles `GET /openapi.json`.

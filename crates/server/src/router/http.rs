@@ -133,7 +133,7 @@ async fn admit(call: &Call, found: &Match, request: &mut Request) -> Result<(), 
         && route.class != Class::Probe
         && route.endpoint.name != "GET /"
     {
-        parameters::check(route.endpoint.name, request.uri())?;
+        parameters::check(route.parameters, request.uri())?;
     }
 
     // The wait of a `POST` is in its body, whose charge already depends on the lifetime.

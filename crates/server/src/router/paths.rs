@@ -26,6 +26,8 @@ pub(super) struct Route {
     pub(super) size: Size,
     pub(super) class: Class,
     pub(super) handler: AnyHandler,
+    /// The names of the query parameters.
+    pub(super) parameters: &'static [&'static str],
 }
 
 impl Route {
@@ -40,7 +42,18 @@ impl Route {
         let handler =
             Box::new(move |request, shared| handler.clone().call(request, shared).boxed());
 
-        Self { endpoint: Endpoint::new(name, rule), verb, path, size, class, handler }
+        let endpoint = Endpoint::new(name, rule);
+        Self { endpoint, verb, path, size, class, handler, parameters: &[] }
+    }
+
+    /// Lists the query parameters. Only a probe and the dashboard's page accept any other.
+    pub(super) fn query(self, parameters: &'static [&'static str]) -> Self {
+        Self { parameters, ..self }
+    }
+
+    /// Returns true for the files of the dashboard, which are no part of the API.
+    pub(super) fn is_dashboard(&self) -> bool {
+        matches!(self.path, "/" | "/dashboard/{file}")
     }
 }
 

@@ -1,7 +1,7 @@
 //! The table of HTTP routes. The gateway uses the table of gRPC methods instead.
 //!
-//! One row declares a route: its verb and path, its rule, its size limit, its class and its
-//! handler. A request without a row is denied while users are enabled.
+//! One row declares a route: its verb and path, its rule, its size limit, its class, its handler
+//! and its query parameters. A request without a row is denied while users are enabled.
 
 use std::sync::LazyLock;
 
@@ -21,29 +21,48 @@ use crate::status::{self, dashboard, probes, scrape};
 #[rustfmt::skip]
 pub(super) fn table() -> Vec<Route> {
     vec![
-        Route::new("GET /kv",                     User, Empty, Plain,   listing::list),
-        Route::new("PUT /kv",                     User, Data,  Plain,   kv::put_all),
-        Route::new("DELETE /kv",                  User, Empty, Plain,   listing::remove),
-        Route::new("GET /kv/{*key}",              User, Empty, Plain,   kv::read),
-        Route::new("PUT /kv/{*key}",              User, Data,  Plain,   kv::write),
-        Route::new("DELETE /kv/{*key}",           User, Empty, Plain,   kv::delete),
-        Route::new("POST /increment/{*key}",      User, Kib(1),Plain,   counter::increment),
-        Route::new("POST /txn",                   User, Data,  Plain,   txn::run),
-        Route::new("GET /watch",                  User, Empty, Waiting, watch::stream),
+        Route::new("GET /kv",                     User, Empty, Plain,   listing::list)
+            .query(&["prefix", "after", "page", "limit", "keys_only", "count_only",
+                     "encoding", "revision"]),
+        Route::new("PUT /kv",                     User, Data,  Plain,   kv::put_all)
+            .query(&["encoding", "ttl", "lease", "keep_ttl", "fence_key", "fence_token"]),
+        Route::new("DELETE /kv",                  User, Empty, Plain,   listing::remove)
+            .query(&["prefix", "all", "fence_key", "fence_token"]),
+        Route::new("GET /kv/{*key}",              User, Empty, Plain,   kv::read)
+            .query(&["encoding", "revision"]),
+        Route::new("PUT /kv/{*key}",              User, Data,  Plain,   kv::write)
+            .query(&["encoding", "ttl", "lease", "keep_ttl", "fence_key", "fence_token"]),
+        Route::new("DELETE /kv/{*key}",           User, Empty, Plain,   kv::delete)
+            .query(&["encoding", "previous", "fence_key", "fence_token"]),
+        Route::new("POST /increment/{*key}",      User, Kib(1),Plain,   counter::increment)
+            .query(&["ttl"]),
+        Route::new("POST /txn",                   User, Data,  Plain,   txn::run)
+            .query(&["encoding", "ttl", "keep_ttl", "fence_key", "fence_token"]),
+        Route::new("GET /watch",                  User, Empty, Waiting, watch::stream)
+            .query(&["prefix", "revision", "heartbeat_ms", "encoding"]),
         Route::new("POST /executeCommand",        User, Data,  Plain,   execute::run),
 
-        Route::new("PUT /topic",                  User, Data,  Plain,   topics::create),
-        Route::new("GET /topic",                  User, Empty, Plain,   topics::list),
-        Route::new("GET /topic/{*topic}",         User, Empty, Plain,   topics::show),
+        Route::new("PUT /topic",                  User, Data,  Plain,   topics::create)
+            .query(&["details"]),
+        Route::new("GET /topic",                  User, Empty, Plain,   topics::list)
+            .query(&["details"]),
+        Route::new("GET /topic/{*topic}",         User, Empty, Plain,   topics::show)
+            .query(&["details"]),
         Route::new("PATCH /topic/{*topic}",       User, Data,  Plain,   topics::update),
         Route::new("DELETE /topic/{*topic}",      User, Empty, Plain,   topics::delete),
-        Route::new("PUT /message",                User, Data,  Plain,   messages::append_one),
-        Route::new("GET /message/{*topic}",       User, Empty, Taking,  messages::take_one),
-        Route::new("PUT /messages",               User, Data,  Plain,   messages::append),
-        Route::new("GET /messages/{*topic}",      User, Empty, Plain,   messages::peek),
-        Route::new("POST /take",                  User, Data,  Waiting, messages::take),
+        Route::new("PUT /message",                User, Data,  Plain,   messages::append_one)
+            .query(&["encoding", "details"]),
+        Route::new("GET /message/{*topic}",       User, Empty, Taking,  messages::take_one)
+            .query(&["wait_ms", "ack_within_ms", "first_attempt", "encoding", "details"]),
+        Route::new("PUT /messages",               User, Data,  Plain,   messages::append)
+            .query(&["encoding"]),
+        Route::new("GET /messages/{*topic}",      User, Empty, Plain,   messages::peek)
+            .query(&["max", "all_states", "state", "after_id", "page", "id", "encoding"]),
+        Route::new("POST /take",                  User, Data,  Waiting, messages::take)
+            .query(&["encoding"]),
         Route::new("POST /wait",                  User, Data,  Waiting, messages::wait),
-        Route::new("POST /ack",                   User, Data,  Plain,   deliveries::ack),
+        Route::new("POST /ack",                   User, Data,  Plain,   deliveries::ack)
+            .query(&["details"]),
         Route::new("POST /extend",                User, Data,  Plain,   deliveries::extend),
         Route::new("POST /nack",                  User, Data,  Plain,   deliveries::nack),
         Route::new("POST /redrive",               User, Data,  Plain,   cleanup::redrive),
@@ -51,12 +70,16 @@ pub(super) fn table() -> Vec<Route> {
 
         Route::new("GET /lease",                  User, Empty, Plain,   lease::list),
         Route::new("POST /lease",                 User, Data,  Plain,   lease::grant),
-        Route::new("GET /lease/{id}",             User, Empty, Plain,   lease::show),
+        Route::new("GET /lease/{id}",             User, Empty, Plain,   lease::show)
+            .query(&["keys"]),
         Route::new("DELETE /lease/{id}",          User, Empty, Plain,   lease::revoke),
         Route::new("POST /lease/{id}/keep-alive", User, Empty, Plain,   lease::keep_alive),
-        Route::new("GET /lock/{*name}",           User, Empty, Plain,   lock::show),
-        Route::new("POST /lock/{*name}",          User, Data,  Plain,   lock::acquire),
-        Route::new("DELETE /lock/{*name}",        User, Empty, Plain,   lock::release),
+        Route::new("GET /lock/{*name}",           User, Empty, Plain,   lock::show)
+            .query(&["encoding"]),
+        Route::new("POST /lock/{*name}",          User, Data,  Plain,   lock::acquire)
+            .query(&["lease", "wait_ms", "encoding"]),
+        Route::new("DELETE /lock/{*name}",        User, Empty, Plain,   lock::release)
+            .query(&["lease"]),
 
         Route::new("GET /login",            Diagnostic, Empty,  Operator, login::show),
         Route::new("POST /login",           Login,      Kib(8), Operator, login::log_in),
@@ -67,16 +90,23 @@ pub(super) fn table() -> Vec<Route> {
 
         Route::new("GET /status",           Diagnostic, Empty,  Report,   status::show),
         Route::new("GET /cluster",          Diagnostic, Empty,  Report,   cluster::show),
-        Route::new("GET /events",           Diagnostic, Empty,  Report,   events::show),
-        Route::new("GET /figures",          Diagnostic, Empty,  Report,   figures::show),
+        Route::new("GET /events",           Diagnostic, Empty,  Report,   events::show)
+            .query(&["limit"]),
+        Route::new("GET /figures",          Diagnostic, Empty,  Report,   figures::show)
+            .query(&["span"]),
 
         Route::new("GET /version",          Public,     Empty,  Probe,    probes::version),
-        Route::new("GET /health",           Public,     Empty,  Probe,    probes::health),
+        Route::new("GET /health",           Public,     Empty,  Probe,    probes::health)
+            .query(&["serializable", "exclude"]),
         Route::new("GET /metrics",          Public,     Empty,  Probe,    scrape::show),
-        Route::new("GET /livez",            Public,     Empty,  Probe,    probes::livez),
-        Route::new("GET /livez/{check}",    Public,     Empty,  Probe,    probes::livez),
-        Route::new("GET /readyz",           Public,     Empty,  Probe,    probes::readyz),
-        Route::new("GET /readyz/{check}",   Public,     Empty,  Probe,    probes::readyz),
+        Route::new("GET /livez",            Public,     Empty,  Probe,    probes::livez)
+            .query(&["verbose", "exclude"]),
+        Route::new("GET /livez/{check}",    Public,     Empty,  Probe,    probes::livez)
+            .query(&["verbose", "exclude"]),
+        Route::new("GET /readyz",           Public,     Empty,  Probe,    probes::readyz)
+            .query(&["verbose", "exclude"]),
+        Route::new("GET /readyz/{check}",   Public,     Empty,  Probe,    probes::readyz)
+            .query(&["verbose", "exclude"]),
     ]
 }
 
@@ -89,7 +119,7 @@ pub(super) fn find(method: &Method, path: &str) -> Match {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use serde_json::Value;
 
@@ -98,30 +128,53 @@ mod tests {
 
     /// The facts about a route that both the table and the OpenAPI document state.
     #[derive(Debug, PartialEq)]
-    struct Facts {
+    struct Facts<'d> {
         has_body: bool,
         needs_credentials: bool,
+        parameters: BTreeSet<&'d str>,
+    }
+
+    impl<'d> Facts<'d> {
+        fn of_row(route: &Route) -> Self {
+            Self {
+                has_body: route.size != Empty,
+                needs_credentials: !matches!(route.endpoint.rule, Public | Login),
+                parameters: route.parameters.iter().copied().collect(),
+            }
+        }
+
+        fn of_operation(document: &'d Value, operation: &'d Value) -> Self {
+            let mut parameters = BTreeSet::new();
+            for listed in operation["parameters"].as_array().into_iter().flatten() {
+                let shared = listed["$ref"].as_str().and_then(|to| document.pointer(&to[1..]));
+                let parameter = shared.unwrap_or(listed);
+                if parameter["in"] == "query" {
+                    parameters.insert(parameter["name"].as_str().unwrap());
+                }
+            }
+
+            Self {
+                has_body: operation["requestBody"].is_object(),
+                needs_credentials: operation["security"] != Value::Array(Vec::new()),
+                parameters,
+            }
+        }
     }
 
     #[test]
     fn the_document_describes_exactly_the_rows() {
         let document: Value = serde_json::from_str(rest::OPENAPI).unwrap();
         let mut documented = BTreeMap::new();
-        for (name, operation) in rest::request::parameters::operations(&document) {
-            let has_body = operation["requestBody"].is_object();
-            let needs_credentials = operation["security"] != Value::Array(Vec::new());
-            documented.insert(name, Facts { has_body, needs_credentials });
+        for (path, item) in document["paths"].as_object().unwrap() {
+            for (verb, operation) in item.as_object().unwrap() {
+                let name = format!("{} {path}", verb.to_uppercase());
+                documented.insert(name, Facts::of_operation(&document, operation));
+            }
         }
 
-        for Route { endpoint, size, .. } in table() {
-            // The files of the dashboard are no part of the API.
-            if matches!(endpoint.name, "GET /" | "GET /dashboard/{file}") {
-                continue;
-            }
-
-            let needs_credentials = !matches!(endpoint.rule, Public | Login);
-            let declared = Facts { has_body: size != Empty, needs_credentials };
-            let name = endpoint.name.replace("{*", "{");
+        for route in table().iter().filter(|route| !route.is_dashboard()) {
+            let name = route.endpoint.name.replace("{*", "{");
+            let declared = Facts::of_row(route);
             assert_eq!(documented.remove(&name), Some(declared), "{name} in openapi.json");
         }
 

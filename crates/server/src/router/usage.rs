@@ -1,59 +1,57 @@
 //! The errors for a request without a route, with the commands that its author may have meant.
 //!
-//! The commands come from the OpenAPI document, so a documented route needs no text here.
+//! The commands come from the table of routes, so a new route needs no text here.
 
+use std::cmp::Reverse;
 use std::sync::LazyLock;
 
 use axum::http::{Method, StatusCode};
-use serde_json::Value;
 
-use crate::rest::OPENAPI;
+use super::paths::Route;
+use super::routes;
+use crate::common::endpoints::Size;
 use crate::rest::error::ApiError;
-use crate::rest::request::parameters::operations;
 
-/// The example of each documented route.
+/// The example of each route of the API.
 static EXAMPLES: LazyLock<Vec<Example>> = LazyLock::new(|| {
-    let document: Value = serde_json::from_str(OPENAPI).expect("the document is JSON");
-
-    let routes = operations(&document).into_iter();
-    let mut examples: Vec<_> =
-        routes.map(|(route, operation)| Example::new(&route, operation)).collect();
+    let mut routes = routes::table();
+    routes.retain(|route| !route.is_dashboard());
 
     // This order begins with `PUT`, because the usual mistake is to forget `-X PUT`.
-    examples.sort_by(|left, right| right.verb.cmp(&left.verb));
-    examples
+    routes.sort_by_key(|route| (Reverse(route.verb), route.path));
+    routes.iter().map(Example::of).collect()
 });
 
-/// A valid request to one route.
+/// The form of a request to one route.
 struct Example {
-    verb: String,
-    /// The path as the document writes it, such as `/kv/{key}`.
-    path: String,
+    verb: &'static str,
+    /// The path as the table writes it, such as `/kv/{*key}`.
+    path: &'static str,
     /// The request as a command of curl.
     command: String,
 }
 
 impl Example {
-    fn new(route: &str, operation: &Value) -> Self {
-        let (verb, path) = route.split_once(' ').expect("a route has a verb and a path");
+    fn of(route: &Route) -> Self {
+        let Route { verb, path, size, .. } = *route;
         let segments: Vec<_> = path.split('/').map(placeholder).collect();
 
+        // The route's own error shows a valid body.
         let option = if verb == "GET" { String::new() } else { format!(" -X {verb}") };
-        let body = operation.pointer("/requestBody/content/application~1json/example");
-        let data = body.map(|body| format!(" -d '{body}'")).unwrap_or_default();
+        let data = if size == Size::Empty { "" } else { " -d JSON" };
 
         let command = format!("curl{option} HOST:PORT{}{data}", segments.join("/"));
-        Self { verb: verb.to_owned(), path: path.to_owned(), command }
+        Self { verb, path, command }
     }
 
     /// Returns true if the request removes data. One `GET` does, because it takes a message.
     fn removes(&self) -> bool {
-        self.verb == "DELETE" || self.path == "/message/{topic}"
+        self.verb == "DELETE" || self.path == "/message/{*topic}"
     }
 
     /// Returns true if `path` concerns the same things, as `/topics` and `/topic/{topic}` do.
     fn is_related_to(&self, path: &str) -> bool {
-        subject(&self.path).eq_ignore_ascii_case(subject(path))
+        subject(self.path).eq_ignore_ascii_case(subject(path))
     }
 }
 
@@ -61,14 +59,12 @@ impl Example {
 ///
 /// `path` is that of the table of routes, such as `/kv/{*key}`.
 pub(super) fn wrong_verb(verb: &Method, path: &str) -> ApiError {
-    let path = path.replace("{*", "{");
-
     // Either the verb is wrong, as in `POST /kv/K`, or the path, as in `PUT /topic/T`.
     let is_meant = |example: &Example| {
-        example.path == path || (example.verb == verb.as_str() && example.is_related_to(&path))
+        example.path == path || (example.verb == verb.as_str() && example.is_related_to(path))
     };
     let meant = commands(verb, is_meant);
-    let related = meant.or_else(|| commands(verb, |example| example.is_related_to(&path)));
+    let related = meant.or_else(|| commands(verb, |example| example.is_related_to(path)));
     let Some(commands) = related else { return ApiError::method_not_allowed() };
 
     let error = format!("method not allowed; see the Allow header, or try: {commands}");
@@ -102,8 +98,11 @@ fn subject(path: &str) -> &str {
     first.strip_suffix('s').unwrap_or(first)
 }
 
-/// Writes a variable such as `{key}` as `KEY`, because curl would expand the braces.
+/// Writes a variable such as `{*key}` as `KEY`, because curl would expand the braces.
 fn placeholder(segment: &str) -> String {
-    let variable = segment.strip_prefix('{').and_then(|rest| rest.strip_suffix('}'));
-    variable.map_or_else(|| segment.to_owned(), str::to_uppercase)
+    if !segment.starts_with('{') {
+        return segment.to_owned();
+    }
+
+    segment.trim_matches(['{', '*', '}']).to_uppercase()
 }

@@ -163,8 +163,8 @@ async fn an_error_names_the_field_or_the_request_to_use() {
             "too large lease TTL; use a ttl of at most 9000000000",
         ),
         (r#"PUT /kv/k?ttl=9000000001 {"value":1}"#, "at most 9000000000 seconds"),
-        (r#"POST /kv/k {"value":1}"#, r#"curl -X PUT HOST:PORT/kv/KEY -d '{"value":7}'"#),
-        ("PUT /topic/jobs", r#"curl -X PUT HOST:PORT/topic -d '{"topic":"jobs"}'"#),
+        (r#"POST /kv/k {"value":1}"#, "curl -X PUT HOST:PORT/kv/KEY -d JSON"),
+        ("PUT /topic/jobs", "curl -X PUT HOST:PORT/topic -d JSON"),
         ("GET /topics", "try: curl HOST:PORT/topic or curl HOST:PORT/topic/TOPIC"),
         ("GET /take/jobs", "try: curl -X POST HOST:PORT/take -d"),
     ] {
@@ -178,14 +178,14 @@ async fn a_wrong_method_shows_the_right_command() {
     let cluster = Cluster::start(1).await;
     let member = &cluster.members[0];
 
-    for Route { verb, target, example, .. } in Route::all(member).await {
+    for Route { verb, target, .. } in Route::all(member).await {
         let answer = ask(member, "BREW", &target, None).await;
         assert_eq!(answer.status, 405, "{target}");
 
         let error = error_of(&answer);
         assert!(error.contains(&format!("curl -X {verb} ")), "{target}: {error}");
         assert!(!error.contains("DELETE"), "{target}: {error}");
-        assert!(example.is_null() || error.contains(&format!("-d '{example}'")), "{error}");
+        assert!(error.contains("-d JSON"), "{target}: {error}");
     }
 }
 
