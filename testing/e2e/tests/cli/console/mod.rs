@@ -5,6 +5,7 @@
 mod drafts;
 mod logins;
 mod outcomes;
+mod purges;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use quorate_harness::Cluster;
@@ -452,6 +453,12 @@ impl Console {
         browser.size(1_100, 800);
         browser.open(&member.client_url());
         Self { browser, cluster, token }
+    }
+
+    fn start_as_root() -> Self {
+        let mut console = Self::start(&[]);
+        console.log_in("root");
+        console
     }
 
     /// Creates the user `ann`, whose role covers `app/`, and the data of all views.

@@ -4,16 +4,10 @@ use serde_json::json;
 
 use super::{Console, base64};
 
-fn start_as_root() -> Console {
-    let mut console = Console::start(&[]);
-    console.log_in("root");
-    console
-}
-
 #[test]
 #[ignore = "needs Chromium"]
 fn a_lost_response_is_an_unknown_outcome_and_blames_nobody() {
-    let mut console = start_as_root();
+    let mut console = Console::start_as_root();
     console.put("key", "stored", 0);
     console.open_editor("key");
 
@@ -35,7 +29,7 @@ fn a_lost_response_is_an_unknown_outcome_and_blames_nobody() {
 #[test]
 #[ignore = "needs Chromium"]
 fn a_purge_tells_its_extent_and_its_result() {
-    let mut console = start_as_root();
+    let mut console = Console::start_as_root();
     console.send("PUT", "/topic", &json!({ "topic": "Jobs" }));
     console.send("PUT", "/messages", &json!({ "topic": "Jobs", "messages": vec![1; 120] }));
     console.go("topics?find=jOB");
@@ -66,7 +60,7 @@ fn a_purge_tells_its_extent_and_its_result() {
 #[test]
 #[ignore = "needs Chromium"]
 fn long_values_and_their_differences_can_be_seen_whole() {
-    let mut console = start_as_root();
+    let mut console = Console::start_as_root();
     let filler = "x".repeat(25_000);
     let value = |first, last| format!(r#"{{"a":"{first}","b":"{filler}","c":"{last}"}}"#);
     console.call("lease/grant", &json!({ "ID": 1, "TTL": 7_200 }));
@@ -127,7 +121,7 @@ fn lists_have_each_item_once_and_no_empty_page() {
 #[test]
 #[ignore = "needs Chromium"]
 fn a_lease_in_its_last_second_is_still_alive() {
-    let mut console = start_as_root();
+    let mut console = Console::start_as_root();
     console.call("lease/grant", &json!({ "ID": 1, "TTL": 7_200 }));
 
     // A real lease would stay in this state too briefly. The gateway omits a TTL of 0.
@@ -144,7 +138,7 @@ fn a_lease_in_its_last_second_is_still_alive() {
 #[test]
 #[ignore = "needs Chromium"]
 fn a_paused_or_stale_page_looks_it() {
-    let mut console = start_as_root();
+    let mut console = Console::start_as_root();
     console.go("keys");
     let is_pale = "getComputedStyle(document.getElementById('console')).filter !== 'none'";
     assert_eq!(console.browser.value(is_pale), false);

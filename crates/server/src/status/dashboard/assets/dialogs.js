@@ -37,16 +37,21 @@ export function showWhole(title, content) {
   $("viewer").showModal();
 }
 
-/** Opens a dialog whose button has this `tag` and `verb`. It calls `run`, which returns a text. */
-export function askFirst(tag, verb, question, run) {
+/**
+ * Opens a dialog whose button has this `tag` and `verb`, and calls `prepare`. That returns the
+ * `question`, and the action `run` if there is one, which in turn returns a text.
+ * `prepare` receives a function that tells whether the dialog is still open.
+ */
+export async function askFirst(tag, verb, prepare) {
+  const text = element("p", { role: "status", ariaBusy: "true" }, "Loading…");
   const error = element("p.error", { role: "alert" });
   const cancel = button("Cancel", () => close($("confirm")));
-  const submit = element(tag, { onclick: () => runConfirmed(run, submit, error) }, verb);
+  const submit = element(tag, { disabled: true }, verb);
 
   notify("");
   $("confirm").replaceChildren(
     element("h2", { id: "confirm-title" }, verb),
-    element("p", {}, question),
+    text,
     error,
     element("p.bar", {}, cancel, submit),
   );
@@ -54,6 +59,18 @@ export function askFirst(tag, verb, question, run) {
 
   // Neither a stray Enter nor a double click may confirm.
   cancel.focus();
+
+  try {
+    const { question, run } = await prepare(() => submit.checkVisibility());
+    text.replaceChildren(...question);
+    submit.onclick = () => runConfirmed(run, submit, error);
+    submit.disabled = !run;
+  } catch (failure) {
+    text.replaceChildren();
+    error.textContent = failure.message;
+  }
+
+  text.ariaBusy = null;
   avoidLastPress(submit);
 }
 

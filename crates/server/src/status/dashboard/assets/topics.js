@@ -36,6 +36,22 @@ const ERROR_CHARACTERS_MAX = 120;
 /** The prefix of the key whose permissions apply to a topic. */
 const TOPIC_PREFIX = "/quorate/topics/";
 
+/** The number of messages that one request can list, redrive or purge. */
+const MESSAGES_MAX = 10_000;
+
+/** The number of requests that list the messages of one action. Each returns up to 1 MiB. */
+const PAGES_MAX = 100;
+
+const REDRIVE = {
+  tag: "button", verb: "Redrive", effect: "The workers will try again.",
+  path: "redrive", field: "moved", past: "Redrove", participle: "redriven",
+};
+
+const PURGE = {
+  tag: "button.danger", verb: "Purge", effect: "You cannot undo this.",
+  path: "purge", field: "purged", past: "Purged", participle: "purged",
+};
+
 export function topics() {
   const name = route().one("topic");
   if (!name) return card("topics", "Topics", allTopics);
@@ -120,11 +136,8 @@ function describeSettings(settings) {
 
 // Messages
 
-/**
- * Returns up to `max` messages that follow an id. An empty `state` selects all states. Each message
- * has its `body` as bytes.
- */
-async function peek(name, state, afterId, max) {
+/** Returns a topic's `messages` and the `next` page. An empty `state` selects all states. */
+function list(name, state, query) {
   // A browser removes these segments from a path, even if they are escaped.
   if (name === "." || name === "..") {
     throw new Error("A browser cannot request this name. Use 'quorate peek'.");
@@ -133,8 +146,12 @@ async function peek(name, state, afterId, max) {
   const path = name.replace(/[^\w-]/g, (byte) =>
     `%${byte.charCodeAt(0).toString(16).padStart(2, "0")}`);
   const states = state ? `state=${state}` : "all_states=true";
-  const query = `${states}&after_id=${afterId}&max=${max}&encoding=base64`;
-  const { messages } = await get(`messages/${path}?${query}`);
+  return get(`messages/${path}?${states}&${query}&encoding=base64`);
+}
+
+/** Returns up to `max` messages that follow an id. Each has its `body` as bytes. */
+async function peek(name, state, afterId, max) {
+  const { messages } = await list(name, state, `after_id=${afterId}&max=${max}`);
   return messages.map((message) => ({ ...message, body: atob(message.message) }));
 }
 
@@ -167,7 +184,7 @@ async function messageList(name) {
     filter({ id: "Message id" }, { topic: name }),
     route().one("id") && element("p.error", {}, "This id is invalid. Enter a number from 1 up."),
     stateFilter(name, state),
-    rows.length > 0 && await actions(name, `all ${noun}`, state ? { state } : { all: true }),
+    rows.length > 0 && await actions(name, `all ${noun}`, { state }),
     table(headings, rows, `There are no ${noun}.`),
     state === "waiting" && hint("This list has only the next messages. Select All for the rest."),
     pager("after", next),
@@ -200,8 +217,7 @@ async function oneMessage(name, id) {
     element("pre", { tabIndex: 0 }, text),
     hint(plural(message.body.length, "byte"), escapes, "."),
     error && [element("h3", {}, "Last error"), element("pre", { tabIndex: 0 }, error)],
-    // The state protects a message that a worker takes before the visitor confirms.
-    await actions(name, `message ${id}`, { state: message.state, ids: [id] }),
+    await actions(name, `message ${id}`, { state: message.state, id }),
     back,
   ];
 }
@@ -213,83 +229,100 @@ function factsOf({ state, delivery_count: deliveries, sent_at: sentAt, dead_reas
   return [element("div", {}, state, cause), count(deliveries), sent];
 }
 
-// Redrive and purge
+// Redrive and purge. A request names the ids that were counted for the question, so it cannot
+// affect a message that arrives or dies later.
 
 /**
  * Returns the buttons for some messages, if the visitor may change them. `subject` names the
- * messages, and `selection` has the fields of `POST /purge` that select them.
+ * messages. `selection` has their `state`, which is empty for all, and the `id` of a single one.
  */
 async function actions(name, subject, selection) {
   const key = TOPIC_PREFIX + name;
   const { writable } = await visitor();
   if (!writable.some(({ from, to }) => from <= key && key < to)) return null;
 
-  const extent = selection.ids ? "" : await describeExtent(name, selection.state);
-  const control = (tag, verb, effect, run) => {
-    const question = [`${verb} ${subject} of `, code(name), `? ${extent}${effect}`];
-    const onclick = () => askFirst(tag, verb, question, () => run(decode(name), selection));
+  const control = (action) => {
+    const { tag, verb } = action;
+    const ask = (isOpen) => prepare(action, { name, subject, ...selection }, isOpen);
+    const onclick = () => askFirst(tag, verb, ask);
     return element(tag, { type: "button", key: verb, onclick }, `${verb} ${subject}`);
   };
 
   const isDead = selection.state === "dead";
-  return element("p.bar", { key: "actions" }, [
-    isDead && control("button", "Redrive", "The workers will try again.", redrive),
-    control("button.danger", "Purge", "You cannot undo this.", purge),
-  ]);
+  return element("p.bar", { key: "actions" }, isDead && control(REDRIVE), control(PURGE));
 }
 
-/** Returns a sentence with the number of a topic's messages in one state, or else in all. */
-async function describeExtent(name, state) {
-  const { topics: all } = await loadTopics();
-  const counts = all.find(({ topic }) => encode(topic) === name);
-  if (!counts) return "";
+/** Fixes the messages of an action. Returns the `question` and the `run` that `askFirst` needs. */
+async function prepare(action, { name, subject, state, id }, isOpen) {
+  const { ids, hasMore } = id ? { ids: [id] } : await listIds(name, state, isOpen);
+  if (ids.length === 0) return { question: ["No such message is left."] };
 
-  const { waiting, delayed, running, dead } = counts;
-  const total = state ? counts[state] : waiting + delayed + running + dead;
-  return `At the moment, that is ${plural(total, "message")}. `;
+  const amount = plural(ids.length, "message");
+  const extent = hasMore
+    ? `This affects only the first ${amount}. For all, use 'quorate topic ${action.path}'. `
+    : `That is ${amount} now, and later ones are not affected. `;
+  const question = [`${action.verb} ${subject} of `, code(name), "? ", id ? "" : extent];
+
+  // The state protects a message that a worker takes before the visitor confirms.
+  const body = { topic: decode(name) };
+  if (action === PURGE && state) body.state = state;
+
+  const progress = { sent: 0, changed: 0, isUnsure: false };
+  return { question: [...question, action.effect], run: () => run(action, body, ids, progress) };
 }
 
-/** Sends one request of an action. Its error includes the messages that are `done` so far. */
-async function postPart(path, body, done) {
+/** Returns the `ids` of the messages in a state, and `hasMore` if it has not reached their end. */
+async function listIds(name, state, isOpen) {
+  // A message that is retried meanwhile appears twice among the waiting ones.
+  const ids = new Set();
+  let page = 0;
+
+  for (let requests = 0; requests < PAGES_MAX && isOpen(); requests++) {
+    const { messages, next } = await list(name, state, `page=${page}&max=${MESSAGES_MAX}`);
+    for (const { id } of messages) ids.add(id);
+    if (!next) return { ids: [...ids], hasMore: false };
+    page = next;
+  }
+
+  return { ids: [...ids], hasMore: true };
+}
+
+/** Applies an action to the `ids`. After an error, `progress` lets another call continue. */
+async function run(action, body, ids, progress) {
+  while (progress.sent < ids.length) {
+    const part = ids.slice(progress.sent, progress.sent + MESSAGES_MAX);
+    const response = await postPart(action.path, { ...body, ids: part }, progress);
+    progress.changed += response[action.field];
+    progress.sent += part.length;
+  }
+
+  return describeResult(action, progress);
+}
+
+/** Sends one request of an action. Its error includes the messages that are changed so far. */
+async function postPart(path, body, progress) {
   try {
     return await post(path, body);
   } catch (error) {
+    const isUnsure = error instanceof UnknownOutcome;
+    progress.isUnsure ||= isUnsure;
+
+    const { changed } = progress;
     const parts = [
-      done > 0 && `The ${path} was interrupted after ${plural(done, "message")}.`,
-      error instanceof UnknownOutcome && "The outcome is unknown, so check the topic first.",
+      changed > 0 && `The ${path} was interrupted after ${plural(changed, "message")}.`,
+      isUnsure && "The outcome is unknown. Another attempt affects only the same messages.",
       error.message,
     ];
     throw new Error(parts.filter(Boolean).join(" "), { cause: error });
   }
 }
 
-async function redrive(topic, { ids }) {
-  let { moved: total, remaining, last_id: lastId } = await postPart("redrive", { topic, ids }, 0);
+function describeResult({ past, participle }, { sent, changed, isUnsure }) {
+  const done = `${past} ${plural(changed, "message")}.`;
+  if (changed === sent) return done;
 
-  // One request has a limit. Messages that die again must not keep this loop running.
-  while (!ids && remaining > 0) {
-    const part = await postPart("redrive", { topic, max: remaining, after_id: lastId }, total);
-    if (part.moved === 0) break;
-    lastId = part.last_id;
-    total += part.moved;
-    remaining -= part.moved;
-  }
-
-  if (total === 0) return "Nothing was redriven, because no such dead letter was left.";
-  return `Redrove ${plural(total, "message")}.`;
-}
-
-async function purge(topic, selection) {
-  let { purged: total, remaining } = await postPart("purge", { topic, ...selection }, 0);
-
-  // One request has a limit. New messages must not keep this loop running.
-  const goal = total + remaining;
-  while (remaining > 0 && total < goal) {
-    const part = await postPart("purge", { topic, ...selection }, total);
-    total += part.purged;
-    remaining = part.remaining;
-  }
-
-  if (total > 0) return `Purged ${plural(total, "message")}.`;
-  return "Nothing was purged, because the selected messages had changed their state or were gone.";
+  const doubt = isUnsure ? ", probably from your earlier attempt" : "";
+  const cause = `had changed their state or were gone${doubt}.`;
+  if (changed > 0) return `${done} The others ${cause}`;
+  return `Nothing was ${participle}, because the selected messages ${cause}`;
 }
