@@ -33,7 +33,7 @@ impl Asset {
     }
 }
 
-const ASSETS: [Asset; 24] = [
+const ASSETS: [Asset; 25] = [
     Asset::new("/", HTML, include_str!("assets/index.html")),
     Asset::new("/dashboard/app.js", JAVASCRIPT, include_str!("assets/app.js")),
     Asset::new("/dashboard/login.js", JAVASCRIPT, include_str!("assets/login.js")),
@@ -52,6 +52,7 @@ const ASSETS: [Asset; 24] = [
     Asset::new("/dashboard/controls.js", JAVASCRIPT, include_str!("assets/controls.js")),
     Asset::new("/dashboard/dialogs.js", JAVASCRIPT, include_str!("assets/dialogs.js")),
     Asset::new("/dashboard/difference.js", JAVASCRIPT, include_str!("assets/difference.js")),
+    Asset::new("/dashboard/expiry.js", JAVASCRIPT, include_str!("assets/expiry.js")),
     Asset::new("/dashboard/formats.js", JAVASCRIPT, include_str!("assets/formats.js")),
     Asset::new("/dashboard/permissions.js", JAVASCRIPT, include_str!("assets/permissions.js")),
     Asset::new("/dashboard/raft.js", JAVASCRIPT, include_str!("assets/raft.js")),

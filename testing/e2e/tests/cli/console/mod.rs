@@ -3,6 +3,7 @@
 //! `QUORATE_TEST_CONSOLE_KEYS` sets the number of keys in the store. The default is 3,000.
 
 mod drafts;
+mod expiry;
 mod logins;
 mod outcomes;
 mod purges;

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::{Console, base64};
+use super::Console;
 
 #[test]
 #[ignore = "needs Chromium"]
@@ -63,11 +63,10 @@ fn long_values_and_their_differences_can_be_seen_whole() {
     let mut console = Console::start_as_root();
     let filler = "x".repeat(25_000);
     let value = |first, last| format!(r#"{{"a":"{first}","b":"{filler}","c":"{last}"}}"#);
-    console.call("lease/grant", &json!({ "ID": 1, "TTL": 7_200 }));
-    console.put("key", value("A", "B"), 1);
+    console.put("key", value("A", "B"), 0);
 
     console.open_editor("key");
-    console.put("key", value("first", "last"), 1);
+    console.put("key", value("first", "last"), 0);
     console.save("{}");
     for scope in ["#change-details", "#history"] {
         console.see(&format!("{scope} ins mark"), "first");
@@ -81,16 +80,6 @@ fn long_values_and_their_differences_can_be_seen_whole() {
         console.see("#viewer", &format!("\"{end}\""));
         console.activate("#viewer", "Close");
     }
-
-    console.call("lease/revoke", &json!({ "ID": 1 }));
-    console.see("#history li", "deleted");
-    console.activate("#history", "Revert");
-    console.activate("dialog", "Revert");
-    console.see("#change-error", "lease of this key has ended");
-    console.see("#change-details", "last");
-    console.activate("dialog", "Write without a lease");
-    console.see("#notice", "Saved key.");
-    assert_eq!(console.get("key")["value"], base64(value("first", "last")));
     assert_eq!(console.browser.errors(), [""; 0]);
 }
 

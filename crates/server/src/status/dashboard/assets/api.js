@@ -164,8 +164,8 @@ export async function read(key, revision = 0) {
 }
 
 /**
- * Writes a key if its version is still `base`, or deletes it if `value` is null. An existing key
- * keeps its lease. This is the check of `If-Match`, but a URL cannot name every key.
+ * Writes a key with a `lease` or none, if its version is still `base`. It deletes the key if
+ * `value` is null. This is the check of `If-Match`, but a URL cannot name every key.
  *
  * Returns `{ succeeded, current }`. `current` is the key's version afterwards, if it has one.
  */
@@ -175,7 +175,8 @@ export async function write(name, base, value, lease) {
   let change;
   if (value === null) {
     change = { request_delete_range: { key } };
-  } else if (base) {
+  } else if (base && base.lease === lease) {
+    // Naming the lease would need the permission for its other keys.
     change = { request_put: { key, value: btoa(value), ignore_lease: true } };
   } else {
     change = { request_put: { key, value: btoa(value), lease } };
@@ -195,7 +196,7 @@ export async function write(name, base, value, lease) {
   if (value === null) return { succeeded };
 
   const revision = Number(header.revision);
-  return { succeeded, current: { value, revision, lease: base ? base.lease : lease } };
+  return { succeeded, current: { value, revision, lease } };
 }
 
 // Live results

@@ -191,7 +191,7 @@ function printableRow({ kind, text, parts = [{ text }] }, escapeLine) {
 
 /** Returns an element that shows all rows from `compare`. */
 export function difference(rows) {
-  if (rows.length === 0) return hint("No line differs.");
+  if (rows.length === 0) return hint("The value is the same.");
 
   const nodeOf = ({ text, isMarked }) => (isMarked && text ? element("mark", {}, text) : text);
   const lines = rows.map(({ kind, parts }) => element(kind, {}, parts.map(nodeOf)));

@@ -5,6 +5,8 @@
 //
 // - `title`, and the name of the `owner`.
 // - `format`, the format of the editor.
+// - `chosenLease`, the lease that the next write gives the key, if any.
+// - `expected`, the version that the last write has expected.
 // - `force`, which continues regardless after a warning or a conflict.
 // - `beforePaste`, the `text` and the `format` before a paste that has changed the format.
 // - `unconfirmed`, which has the `value` of an earlier write whose outcome is unknown.
@@ -13,6 +15,7 @@ import { UnknownOutcome, write } from "./api.js";
 import { bytesOf, decode, encode, printable } from "./bytes.js";
 import { avoidLastPress, notify } from "./dialogs.js";
 import { compare, difference } from "./difference.js";
+import { chooseLease, expiryChange } from "./expiry.js";
 import { FORMATS, PLAIN_FORMATS, present } from "./formats.js";
 import { indent, jsonError } from "./json.js";
 import { page } from "./session.js";
@@ -29,13 +32,14 @@ import { $, code, here, hint } from "./view.js";
  * @param {boolean} [wanted.isNew] True if the visitor enters the key.
  * @param {object} [wanted.base] The version that the visitor has seen, if any.
  * @param {?string} [wanted.value] The value; `null` deletes. The editor supplies a missing one.
- * @param {string} [wanted.lease] The lease that the key gets if it does not exist.
+ * @param {string} [wanted.lease] The lease of the version that is edited or restored, if any.
  */
 export function openDialog(title, wanted) {
-  const { key, isNew, base, value } = wanted;
+  const { key, isNew, base, value, lease } = wanted;
   const hasEditor = value === undefined;
   const { format, text } = present(hasEditor ? base?.value ?? "" : "");
-  page.session.change = { owner: page.session.caller.user, ...wanted, title, format };
+  const { user: owner } = page.session.caller;
+  page.session.change = { owner, chosenLease: lease, ...wanted, title, format };
 
   notify("");
   $("change-submit").parentElement.classList.remove("mirrored");
@@ -57,6 +61,29 @@ export function openDialog(title, wanted) {
   $("change-value").setSelectionRange(0, 0);
   initialFocus(isNew, hasEditor).focus();
   if (!hasEditor) avoidLastPress($("change-submit"));
+
+  // Only a revert brings a value, and with it perhaps another expiry.
+  if (typeof value === "string") attempt(previewRevert);
+}
+
+async function previewRevert() {
+  await settleExpiry(page.session.change.base);
+  avoidLastPress($("change-submit"));
+}
+
+/** Chooses the lease of a write over the version `current`, and says if the key will expire. */
+async function settleExpiry(current) {
+  const { change } = page.session;
+  if (change.value === null) return;
+
+  // This text stays if the lease cannot be read.
+  if (change.lease) $("change-expiry").textContent = "After your write, the key may expire.";
+
+  const { lease, text } = await chooseLease(change.lease, current);
+  if (change !== page.session.change) return;
+
+  change.chosenLease = lease;
+  $("change-expiry").textContent = text;
 }
 
 /** Returns the control that has the focus in a new dialog. */
@@ -75,6 +102,7 @@ export function closeDialog() {
   $("change").ariaBusy = null;
 
   $("change-title").textContent = "";
+  $("change-expiry").textContent = "";
   $("change-key").value = "";
   $("change-value").value = "";
   previewName();
@@ -280,21 +308,25 @@ async function submit(expected) {
   const key = change.isNew ? bytesOf($("change-key").value) : change.key;
   const value = change.value === undefined ? editedBytes() : change.value;
 
+  change.expected = expected;
   const { succeeded, current } = await writeAndTrack(change, { key, expected, value });
   $("console").ariaBusy = "true";
   page.drawConsole();
 
-  // A conflict with the same value is no conflict. It is what a repeated write finds.
-  const isDone = succeeded || (current?.value ?? null) === value;
+  // A conflict with the same value and lease is no conflict. It is what a repeated write finds.
+  const isSame = (current?.value ?? null) === value && current?.lease === change.chosenLease;
+  const isDone = succeeded || isSame;
   const result = isDone && describeResult(change, { key, value, succeeded });
 
   if (change !== session.change) {
     // The visitor has closed the dialog, or opened another one, during the request.
     notify(result || `Nothing was written, because ${printable(key)} had changed.`);
   } else if (!isDone) {
-    showConflict(expected, current);
+    await showConflict(expected, current);
   } else if (text !== $("change-value").value) {
-    Object.assign(change, { key, base: current, isNew: false, unconfirmed: null });
+    const { lease } = current;
+    Object.assign(change, { key, base: current, lease, isNew: false, unconfirmed: null });
+    $("change-expiry").textContent = "";
     report(`${result} What you have typed since then is not saved yet.`);
   } else {
     closeDialog();
@@ -312,7 +344,7 @@ async function writeAndTrack(change, { key, expected, value }) {
   change.unconfirmed = { value };
 
   try {
-    const outcome = await write(key, expected, value, change.lease);
+    const outcome = await write(key, expected, value, change.chosenLease);
     change.unconfirmed = earlier;
     return outcome;
   } catch (error) {
@@ -336,18 +368,22 @@ function describeResult({ unconfirmed }, { key, value, succeeded }) {
 }
 
 /** Shows the change that has prevented a write, and offers to overwrite it. */
-function showConflict(expected, current) {
+async function showConflict(expected, current) {
   const { change } = page.session;
   const cause = describeConflict(expected, current);
   report(
     `${cause}, so nothing was written. Cancel, or overwrite the other change.`,
     hint("The other change:"),
     difference(compare(change.base?.value, current?.value)),
+    expiryChange(change.base, current),
   );
 
-  // If the other change has deleted the key, overwriting it must restore the lease too.
-  change.lease ??= expected?.lease;
+  await settleExpiry(current);
+  if (change !== page.session.change) return;
   offer("Overwrite the other change", () => checkAndSubmit(current));
+
+  // The sentence on the expiry has pushed the other change down.
+  $("change-error").scrollIntoView({ block: "start" });
 }
 
 function describeConflict(expected, current) {
@@ -370,11 +406,12 @@ function showFailure({ message, cause }) {
 
   const value = change.value ?? editedBytes();
   report(`${message} Without a lease, the key never expires.`, difference(compare("", value)));
+  $("change-expiry").textContent = "";
 
-  // Only the creation of a key names a lease, so the key does not exist.
   offer("Write without a lease", () => {
     change.lease = undefined;
-    return submit(undefined);
+    change.chosenLease = undefined;
+    return submit(change.expected);
   });
 }
 
@@ -425,6 +462,7 @@ $("change-value").addEventListener("input", onInput);
 $("change-key").addEventListener("input", () => {
   // A conflict concerns the previous name, so the offer to overwrite it must end.
   report("");
+  $("change-expiry").textContent = "";
   previewName();
 });
 

@@ -5,6 +5,7 @@ import { containing, printable } from "./bytes.js";
 import { showWhole } from "./dialogs.js";
 import { briefDifference, compare } from "./difference.js";
 import { openDialog } from "./editor.js";
+import { expiryChange } from "./expiry.js";
 import { present } from "./formats.js";
 import { highlight, indent, jsonError } from "./json.js";
 import { SCAN_MAX, endOf, scan, visitor } from "./permissions.js";
@@ -341,7 +342,7 @@ function changeButtons(key, base) {
   const remove = () => openDialog("Delete the key", { key, base, value: null });
 
   return element("p.bar", { key: "bar" },
-    button("Edit", () => openDialog("Edit the key", { key, base })),
+    button("Edit", () => openDialog("Edit the key", { key, base, lease: base.lease })),
     element("button.danger", { type: "button", onclick: remove }, "Delete"),
   );
 }
@@ -373,7 +374,8 @@ async function history(state) {
 }
 
 /** Returns one version in the history. Its time `unixMillis` is zero or missing if unknown. */
-function versionItem({ revision, value, lease, rows }, unixMillis, { key, base, canWrite }) {
+function versionItem(version, unixMillis, { key, base, canWrite }) {
+  const { revision, value, lease, rows, predecessor } = version;
   const isDeletion = value === undefined;
   const isCurrent = revision === base?.revision;
   const canRevert = canWrite && !isDeletion && !isCurrent;
@@ -393,7 +395,8 @@ function versionItem({ revision, value, lease, rows }, unixMillis, { key, base, 
     canRevert && button("Revert to this", revert),
   );
   const changes = !isDeletion && briefDifference(rows, `The changes of revision ${revision}`);
-  return element("li", { key: `revision ${revision}` }, heading, changes);
+  const expiry = expiryChange(predecessor, version);
+  return element("li", { key: `revision ${revision}` }, heading, changes, expiry);
 }
 
 function timeElement(unixMillis) {
@@ -402,8 +405,9 @@ function timeElement(unixMillis) {
 }
 
 /**
- * Returns a page of the `versions` before a revision, each with the `rows` of its difference.
- * `oldest` is the first revision that is not compacted. `next` selects the next page, if any.
+ * Returns a page of the `versions` before a revision, each with its `predecessor` and the `rows`
+ * of their difference. `oldest` is the first revision that is not compacted. `next` selects the
+ * next page, if any.
  */
 async function loadHistoryPage(key, before) {
   const { compact_revision: compactRevision } = await call("inspect/times");
@@ -413,7 +417,7 @@ async function loadHistoryPage(key, before) {
   const found = await readVersions(key, oldest, before, VERSIONS_PER_PAGE + 1);
   const versions = found.slice(0, VERSIONS_PER_PAGE).map((version, position) => {
     const predecessor = found[position + 1];
-    return { ...version, rows: compare(predecessor?.value, version.value) };
+    return { ...version, predecessor, rows: compare(predecessor?.value, version.value) };
   });
 
   const next = found.length > VERSIONS_PER_PAGE ? versions.at(-1).revision : null;

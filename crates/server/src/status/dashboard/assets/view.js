@@ -189,9 +189,13 @@ export const button = (text, onclick) => element("button", { type: "button", onc
 export const keyLink = (key) => link(address("keys", { key }), code(key));
 export const meter = (value, max) => element("progress", { max, value, ariaHidden: "true" });
 
-/** Returns a link to a lease. The gateway's id is signed, but users see unsigned hexadecimal. */
+/** Formats the id of a lease. The gateway's is signed, but users see unsigned hexadecimal. */
+export function leaseName(id) {
+  return BigInt.asUintN(64, BigInt(id)).toString(16).padStart(16, "0");
+}
+
 export function leaseLink(id) {
-  const lease = BigInt.asUintN(64, BigInt(id)).toString(16).padStart(16, "0");
+  const lease = leaseName(id);
   return link(address("leases", { lease }), code(lease));
 }
 
