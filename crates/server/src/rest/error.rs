@@ -1,5 +1,7 @@
 //! HTTP error responses.
 
+use std::fmt::Display;
+
 use axum::http::{HeaderName, HeaderValue, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use quorate_proto::{Code, ErrorKind};
@@ -14,6 +16,12 @@ use crate::member::Call;
 /// The length of the start and of the end that remain of a long message.
 const KEPT_BYTES: usize = 500;
 
+/// The length above which a path or a parser's reason quotes too much of the request.
+const QUOTING_BYTES_MAX: usize = 200;
+
+/// The length of the start and of the end that remain of such a text.
+const QUOTING_KEPT_BYTES: usize = 60;
+
 /// The error response to a request.
 #[derive(Debug)]
 pub(crate) struct ApiError {
@@ -21,6 +29,8 @@ pub(crate) struct ApiError {
     /// The cause and the suggested fix. It is `None` for the queue errors whose bodies clients
     /// compare byte for byte.
     error: Option<String>,
+    /// The path of the body's field that is wrong, such as `then[2].put.ttl`.
+    path: Option<Box<str>>,
     /// The cause, for programs. It is sent in a header, so that the body stays the same.
     kind: Option<ErrorKind>,
     /// An additional response header.
@@ -35,7 +45,8 @@ struct Body {
 impl ApiError {
     /// Creates an error with a message. A long message loses its middle.
     pub(crate) fn new(status: StatusCode, error: impl Into<String>) -> Self {
-        Self { status, error: Some(shortened(error.into())), kind: None, header: None }
+        let error = Some(shortened(error.into()));
+        Self { status, error, path: None, kind: None, header: None }
     }
 
     pub(crate) fn bad_request(error: impl Into<String>) -> Self {
@@ -94,7 +105,23 @@ impl ApiError {
 
     /// Returns the error message.
     pub(crate) fn text(self) -> String {
-        self.error.unwrap_or_else(|| self.status.to_string())
+        self.message().unwrap_or_else(|| self.status.to_string())
+    }
+
+    /// Returns the path and the cause, unless the error has no text.
+    fn message(&self) -> Option<String> {
+        let error = self.error.as_ref()?;
+        Some(self.path.as_ref().map_or_else(|| error.clone(), |path| format!("{path}: {error}")))
+    }
+
+    /// Places the error inside the field `outer`, which thereby becomes the start of its path.
+    pub(crate) fn within(self, outer: impl Display) -> Self {
+        let path = match &self.path {
+            None => outer.to_string(),
+            Some(index) if index.starts_with('[') => format!("{outer}{index}"),
+            Some(field) => format!("{outer}.{field}"),
+        };
+        Self { path: Some(abridged(path).into()), ..self }
     }
 
     pub(crate) fn kind(&self) -> Option<ErrorKind> {
@@ -128,18 +155,24 @@ pub(crate) fn with_denial_cause(response: Response, call: &Call) -> Response {
 
 /// Removes the middle of a message that quotes a long input.
 fn shortened(text: String) -> String {
-    if text.len() <= 2 * KEPT_BYTES {
-        return text;
-    }
+    if text.len() <= 2 * KEPT_BYTES { text } else { ends_of(&text, KEPT_BYTES) }
+}
 
-    let start = &text[..text.floor_char_boundary(KEPT_BYTES)];
-    let end = &text[text.ceil_char_boundary(text.len() - KEPT_BYTES)..];
+/// Removes most of a path or a parser's reason that quotes a long name or value.
+pub(super) fn abridged(text: String) -> String {
+    if text.len() <= QUOTING_BYTES_MAX { text } else { ends_of(&text, QUOTING_KEPT_BYTES) }
+}
+
+/// Returns the start and the end of a text, each with at most `bytes_max` bytes.
+fn ends_of(text: &str, bytes_max: usize) -> String {
+    let start = &text[..text.floor_char_boundary(bytes_max)];
+    let end = &text[text.ceil_char_boundary(text.len() - bytes_max)..];
     format!("{start}…{end}")
 }
 
 impl IntoResponse for ApiError {
     fn into_response(self) -> Response {
-        let mut response = match self.error {
+        let mut response = match self.message() {
             Some(error) => with_status(self.status, &Body { error }),
             None => exact(self.status, &()),
         };

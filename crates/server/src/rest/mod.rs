@@ -7,7 +7,7 @@
 //! Invariants:
 //! - No client input causes a 5xx status other than 503 and 507.
 //! - A rejected request changes nothing.
-//! - The error for an invalid body shows a valid one, and names no type of Rust.
+//! - The error for an invalid body has the path of the wrong field, and shows a valid body.
 //! - Request bodies have a size limit, and share the memory budget with gRPC
 //!   ([`quorate_http::upload`]).
 //! - An unknown or repeated field or query parameter is rejected, unless the request is a probe.

@@ -161,7 +161,7 @@ async fn encodings(round: &Round<'_>) {
     let base64 = (200, r#"{"success":true,"key":"bytes","value":"AP8="}"#);
     round.check("GET /kv/bytes?encoding=base64", None, base64).await;
     round.rejects("GET /kv/bytes", None, 406, "?encoding=base64").await;
-    round.rejects("GET /kv/bytes?encoding=hex", None, 400, "encoding=json, text or base64").await;
+    round.rejects("GET /kv/bytes?encoding=hex", None, 400, "`json`, `text`, `base64`").await;
     round
         .rejects("PUT /kv?encoding=base64", r#"{"a":"QQ==","b":7}"#, 400, "must be a string")
         .await;

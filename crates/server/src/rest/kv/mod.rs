@@ -22,6 +22,7 @@ use quorate_proto::etcdserverpb::{
 use quorate_proto::mvccpb::KeyValue;
 use quorate_replica::sessions::RequestHeader;
 use quorate_store::set_lease;
+use serde::de::IgnoredAny;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 
@@ -79,7 +80,7 @@ fn parse_puts(
 
     let mut puts = Vec::with_capacity(pairs.len());
     for (key, raw_value) in pairs {
-        let value = encoding.bytes(&raw_value)?;
+        let value = encoding.bytes(&raw_value).map_err(|error| error.within(&key))?;
         let put = PutRequest { key: key.into(), value, ..PutRequest::default() };
         puts.push(op(request_op::Request::RequestPut(put)));
     }
@@ -88,11 +89,9 @@ fn parse_puts(
 
 /// Returns the error for a body that is not an object of pairs.
 fn bad_pairs(body: &[u8], error: &JsonError) -> ApiError {
-    if let JsonError::Syntax(error) = error {
-        return request::unparsed(body, error, OBJECT_EXAMPLE);
-    }
-
-    bad_json(error, OBJECT_EXAMPLE)
+    // An error of the syntax also gets its path.
+    let syntax_error = request::json::<IgnoredAny>(body, OBJECT_EXAMPLE).err();
+    syntax_error.unwrap_or_else(|| bad_json(error, OBJECT_EXAMPLE))
 }
 
 /// The response to a put.
@@ -117,7 +116,7 @@ struct PutBody {
 /// Parses a body of the form `{"value":V}`, and returns the bytes to store.
 pub(super) fn value_of(body: &[u8], encoding: Encoding) -> Result<Bytes, ApiError> {
     let PutBody { value } = request::json(body, VALUE_EXAMPLE)?;
-    encoding.bytes(&value)
+    encoding.bytes(&value).map_err(|error| error.within("value"))
 }
 
 /// Handles `PUT /kv/K`. A precondition, an expiry or a fencing token turns it into a transaction.

@@ -18,8 +18,8 @@ use crate::rest::error::ApiError;
 use crate::rest::request::{self, present};
 use crate::rest::{Parsed, Reply, parse, response};
 
-const REDRIVE_EXAMPLE: &str = r#"{"topic":"jobs"} or {"topic":"jobs","ids":[7]}"#;
-const PURGE_EXAMPLE: &str = r#"{"topic":"jobs","state":"dead"} or {"topic":"jobs","ids":[7]}"#;
+const REDRIVE_EXAMPLE: &str = r#"{"topic":"jobs","ids":[7]}"#;
+const PURGE_EXAMPLE: &str = r#"{"topic":"jobs","state":"dead","ids":[7]}"#;
 
 /// An id that no message has.
 const UNUSED_ID: u64 = 0;
@@ -94,7 +94,8 @@ fn parse_purge(body: &[u8]) -> Result<PurgeRequest, ApiError> {
 /// Parses the optional field `ids`.
 fn parse_ids(list: Option<&RawValue>, example: &str) -> Result<Vec<u64>, ApiError> {
     let Some(list) = list else { return Ok(Vec::new()) };
-    let ids = request::list(list, MESSAGES_MAX, TooManyIds, example)?;
+    let ids = request::list(list, MESSAGES_MAX, TooManyIds, example)
+        .map_err(|error| error.within("ids"))?;
 
     // Protobuf cannot distinguish an empty list from an absent one, which allows any id.
     Ok(if ids.is_empty() { vec![UNUSED_ID] } else { ids })

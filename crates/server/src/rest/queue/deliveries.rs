@@ -154,7 +154,8 @@ impl<R> Named<R> {
                 Ok(Self { request: build(vec![delivery]), arity: Arity::One })
             }
             (None, Some(list)) => {
-                let deliveries = request::list(list, MESSAGES_MAX, AckCount, example)?;
+                let deliveries = request::list(list, MESSAGES_MAX, AckCount, example)
+                    .map_err(|error| error.within("deliveries"))?;
                 Ok(Self { request: build(deliveries), arity: Arity::List })
             }
             (None, None) => Err(bad_json(&"missing field `delivery` or `deliveries`", example)),

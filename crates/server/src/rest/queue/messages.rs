@@ -65,7 +65,8 @@ pub(crate) async fn append_one(call: Call, request: Request) -> Reply {
 
 fn parse_message(body: &[u8], encoding: Encoding) -> Result<AppendRequest, ApiError> {
     let NewMessage { topic, message, delay_ms } = request::json(body, MESSAGE_EXAMPLE)?;
-    Ok(AppendRequest { topic, messages: vec![encoding.message_bytes(message)?], delay_ms })
+    let message = encoding.message_bytes(message).map_err(|error| error.within("message"))?;
+    Ok(AppendRequest { topic, messages: vec![message], delay_ms })
 }
 
 /// The body of `PUT /messages`.
@@ -95,13 +96,10 @@ pub(crate) async fn append(call: Call, request: Request) -> Reply {
 
 fn parse_messages(body: &[u8], encoding: Encoding) -> Result<AppendRequest, ApiError> {
     let NewMessages { topic, messages, delay_ms } = request::json(body, MESSAGES_EXAMPLE)?;
-    let raw_messages: Vec<&RawValue> =
-        request::list(messages, MESSAGES_MAX, TooManyMessages, MESSAGES_EXAMPLE)?;
+    let raw_messages = request::list(messages, MESSAGES_MAX, TooManyMessages, MESSAGES_EXAMPLE)
+        .map_err(|error| error.within("messages"))?;
 
-    let mut messages = Vec::with_capacity(raw_messages.len());
-    for raw_message in raw_messages {
-        messages.push(encoding.message_bytes(raw_message)?);
-    }
+    let messages = request::each("messages", raw_messages, |raw| encoding.message_bytes(raw))?;
     Ok(AppendRequest { topic, messages, delay_ms })
 }
 
@@ -205,7 +203,8 @@ fn parse_take(body: &[u8]) -> Result<(Take, Vec<u64>), ApiError> {
             "ack and wait_ms: a wait would delay the acknowledgement; send one of the two",
         ));
     }
-    let deliveries = request::list(&list, MESSAGES_MAX, AckCount, ACK_AND_TAKE_EXAMPLE)?;
+    let deliveries = request::list(&list, MESSAGES_MAX, AckCount, ACK_AND_TAKE_EXAMPLE)
+        .map_err(|error| error.within("ack"))?;
     Ok((take, deliveries))
 }
 

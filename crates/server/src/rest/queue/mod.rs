@@ -63,7 +63,7 @@ impl Style {
 
 /// The JSON form of [`MessageState`].
 #[derive(Clone, Copy, Deserialize)]
-#[serde(rename_all = "lowercase")]
+#[serde(variant_identifier, rename_all = "lowercase", expecting = "the name of a state")]
 enum State {
     Waiting,
     Delayed,

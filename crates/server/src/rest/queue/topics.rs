@@ -20,8 +20,7 @@ use crate::rest::json::Json;
 use crate::rest::request::{self, idempotency};
 use crate::rest::{Parsed, PathTail, Reply, parse, response};
 
-const TOPIC_EXAMPLE: &str =
-    r#"{"topic":"jobs"} or {"topic":"jobs","settings":{"max_deliveries":5}}"#;
+const TOPIC_EXAMPLE: &str = r#"{"topic":"jobs"}"#;
 const SETTINGS_EXAMPLE: &str = r#"settings such as {"max_deliveries":5,"max_bytes":1000000}"#;
 
 /// The body of `PUT /topic`.
@@ -55,6 +54,13 @@ impl Settings {
     }
 }
 
+impl From<Settings> for TopicSettings {
+    fn from(settings: Settings) -> Self {
+        let Settings { max_deliveries, max_bytes, max_age_ms, discard_dead } = settings;
+        Self { max_deliveries, max_bytes, max_age_ms, discard_dead }
+    }
+}
+
 /// Handles `PUT /topic`.
 pub(crate) async fn create(call: Call, request: Request) -> Reply {
     let style = Style::of(request.uri())?;
@@ -67,22 +73,20 @@ pub(crate) async fn create(call: Call, request: Request) -> Reply {
 
 fn parse_topic(body: &[u8]) -> Result<CreateTopicRequest, ApiError> {
     let NewTopic { topic, settings } = request::json(body, TOPIC_EXAMPLE)?;
-    let settings = settings.map(|raw| parse_settings(raw.get().as_bytes())).transpose()?;
-    Ok(CreateTopicRequest { topic, settings })
-}
+    let Some(raw) = settings else { return Ok(CreateTopicRequest { topic, settings: None }) };
 
-fn parse_settings(json: &[u8]) -> Result<TopicSettings, ApiError> {
-    let Settings { max_deliveries, max_bytes, max_age_ms, discard_dead } =
-        request::json(json, SETTINGS_EXAMPLE)?;
-    Ok(TopicSettings { max_deliveries, max_bytes, max_age_ms, discard_dead })
+    let settings: Settings =
+        request::object(raw, SETTINGS_EXAMPLE).map_err(|error| error.within("settings"))?;
+    Ok(CreateTopicRequest { topic, settings: Some(settings.into()) })
 }
 
 /// Handles `PATCH /topic/T`.
 pub(crate) async fn update(call: Call, PathTail(topic): PathTail, request: Request) -> Reply {
     let Parsed { session, body, .. } = Parsed::of(&call, request).await?;
-    let settings = parse(&call, body, parse_settings).await?;
+    let settings: Settings =
+        parse(&call, body, |body| request::json(body, SETTINGS_EXAMPLE)).await?;
 
-    let request = UpdateTopicRequest { topic, settings: Some(settings) };
+    let request = UpdateTopicRequest { topic, settings: Some(settings.into()) };
     let updated = queue::update_topic(&call, session, request).await?;
 
     let body = response::fields(StatusCode::OK, |json| {

@@ -42,8 +42,7 @@ impl Encoding {
     pub(crate) fn bytes(self, raw: &RawValue) -> Result<Bytes, ApiError> {
         let is_string = raw.get().starts_with('"');
         if self != Self::Json && !is_string {
-            let error =
-                format!("the value {} must be a string; put it in double quotes", raw.get());
+            let error = "with this encoding, it must be a string; put it in double quotes";
             return Err(ApiError::bad_request(error));
         }
 

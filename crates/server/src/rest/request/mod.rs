@@ -1,9 +1,9 @@
 //! Parsing of requests. This module reads the JSON body and limits its size, and the submodules
-//! parse headers and parameters, and explain mistakes. [`quorate_http::upload`] charges its memory.
+//! parse that body, the headers and the parameters. [`quorate_http::upload`] charges its memory.
 
+mod body;
 pub(super) mod encoding;
 pub(crate) mod idempotency;
-mod mistakes;
 pub(crate) mod parameters;
 
 use std::mem::take;
@@ -17,11 +17,10 @@ use bytes::Bytes;
 use hyper::body::Body as _;
 use quorate_http::account::{Account, Cover};
 use quorate_http::upload::read_json;
-use serde::de::IgnoredAny;
-use serde::{Deserialize, Deserializer};
-use serde_json::value::RawValue;
+use serde::Deserialize;
 use tonic::Code;
 
+pub(super) use self::body::{bad_json, each, json, list, object, present};
 use self::parameters::query;
 use super::error::ApiError;
 use crate::common::json::without_byte_order_mark;
@@ -128,57 +127,11 @@ fn read_error(error: quorate_http::Error) -> ApiError {
     }
 }
 
-/// Parses a body that must be a JSON object.
-pub(super) fn json<'a, T: Deserialize<'a>>(body: &'a [u8], example: &str) -> Result<T, ApiError> {
-    // Without this check, serde would accept a JSON array and assign its elements to the struct's
-    // fields by position.
-    if body.trim_ascii_start().starts_with(b"[") {
-        return Err(bad_json(&"expected an object, got an array", example));
-    }
-
-    serde_json::from_slice(body).map_err(|error| unparsed(body, &error, example))
-}
-
-/// Parses a JSON array. Fails with `too_long` if it has more than `length_max` elements.
-pub(super) fn list<'a, T: Deserialize<'a>>(
-    raw: &'a RawValue,
-    length_max: usize,
-    too_long: impl Into<ApiError>,
-    example: &str,
-) -> Result<Vec<T>, ApiError> {
-    let invalid = |error| unparsed(raw.get().as_bytes(), &error, example);
-
-    // Short elements need many times their size once they are parsed, but ignored ones need none.
-    let counted: Vec<IgnoredAny> = serde_json::from_str(raw.get()).map_err(invalid)?;
-    if counted.len() > length_max {
-        return Err(too_long.into());
-    }
-
-    serde_json::from_str(raw.get()).map_err(invalid)
-}
-
-/// Parses an optional field. Unlike a plain `Option`, it does not treat `null` as absent.
-pub(super) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
-    deserializer: D,
-) -> Result<Option<T>, D::Error> {
-    T::deserialize(deserializer).map(Some)
-}
-
 /// Charges the call for the parsed lists of its request, which may be larger than their JSON.
 pub(super) fn charge_lists(call: &Call, bytes: usize) -> Result<Cover, ApiError> {
     let mut cover = call.account().cover();
     let is_covered = cover.try_resize(bytes);
     if is_covered { Ok(cover) } else { Err(ApiError::too_many_requests()) }
-}
-
-/// Returns the error for `json` that the parser has rejected, with an example of a valid body.
-pub(super) fn unparsed(json: &[u8], error: &serde_json::Error, example: &str) -> ApiError {
-    bad_json(&mistakes::explain(json, error), example)
-}
-
-/// Returns the error for an invalid JSON body, with an example of a valid one.
-pub(super) fn bad_json(error: &impl std::fmt::Display, example: &str) -> ApiError {
-    ApiError::bad_request(format!("invalid JSON: {error}; send {example}"))
 }
 
 #[cfg(test)]

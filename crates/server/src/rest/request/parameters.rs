@@ -7,52 +7,18 @@ use axum::extract::Query;
 use axum::http::Uri;
 use serde::de::DeserializeOwned;
 
-use crate::rest::error::ApiError;
+use crate::rest::error::{ApiError, abridged};
 
 /// The length to which an error shortens a name.
 const NAME_CHARS_MAX: usize = 64;
 
-/// Parses the query string. An error names the parameter and its expected form.
+/// Parses the query string. An error names the parameter and the reason.
 pub(crate) fn query<T: DeserializeOwned>(uri: &Uri) -> Result<T, ApiError> {
-    match Query::<T>::try_from_uri(uri) {
-        Ok(Query(params)) => Ok(params),
-        Err(rejection) => Err(parse_error(&rejection.body_text())),
-    }
-}
-
-/// Converts the text with which axum has rejected a query.
-fn parse_error(rejection: &str) -> ApiError {
-    // axum reports the name only in its text: "…: NAME: cause" or "…: missing field `NAME`".
-    // The tests of rejected REST requests check both forms.
-    let subject = rejection.split(": ").nth(1).unwrap_or_default();
-    let (name, problem) = match subject.strip_prefix("missing field ") {
-        Some(quoted) => (quoted.trim_matches('`'), "missing"),
-        None => (subject, "invalid"),
-    };
-
-    let form = expected_form(name);
-    ApiError::bad_request(format!("the query parameter {name:?} is {problem}; use {form}"))
-}
-
-/// Describes the valid values of a parameter.
-fn expected_form(name: &str) -> &'static str {
-    match name {
-        "ttl" => "a positive number of seconds without a unit, such as ttl=30",
-        "wait_ms" | "ack_within_ms" | "heartbeat_ms" => {
-            "a number of milliseconds without a unit, such as 5000"
-        }
-        "span" => "a positive number of seconds without a unit, such as span=3600",
-        "limit" | "max" | "revision" => "a positive integer",
-        "fence_token" => "the integer token of the lock's holder",
-        "lease" => "the hexadecimal id from POST /lease",
-        "state" => "state=waiting, delayed, running or dead",
-        "page" => "the field next of the previous response",
-        "after_id" | "id" => "the id of a message",
-        "all" | "all_states" | "count_only" | "details" | "first_attempt" | "keep_ttl" | "keys"
-        | "keys_only" | "previous" => "true or false",
-        "encoding" => "encoding=json, text or base64",
-        _ => "the form that /openapi.json describes",
-    }
+    let Query(parameters) = Query::try_from_uri(uri).map_err(|rejection| {
+        let reason = abridged(rejection.body_text());
+        ApiError::bad_request(format!("{reason}; see /openapi.json for the valid values"))
+    })?;
+    Ok(parameters)
 }
 
 /// Rejects a query with a repeated parameter, or with one that is not `known`.

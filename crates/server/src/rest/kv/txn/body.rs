@@ -370,7 +370,7 @@ mod tests {
             (r#"{"If":[]}"#, "unknown field `If`"),
             (r#"{"if":{}}"#, "expected an array"),
             (r#"{"if":[0,0,0]}"#, "too many operations"),
-            (r#"{"if":[["a"]]}"#, "got an array"),
+            (r#"{"if":[["a"]]}"#, "expected an object"),
             (r#"{"if":[{"key":"a"}]}"#, "exactly one of revision"),
             (r#"{"if":[{"key":"a","version":1,"value":null}]}"#, "exactly one of revision"),
             (r#"{"if":[{"version":1}]}"#, "missing field `key`"),
