@@ -119,7 +119,6 @@ async fn the_error_of_a_wrong_field_begins_with_its_path() {
                 let error = error_of(&route.send(member, body.to_string()).await);
                 if error.contains("invalid JSON") && !error.contains("missing field") {
                     let has_path = error.starts_with(field) || route.target == "/login";
-                    let has_path = has_path || route.target == "/txn";
                     assert!(has_path && has_example(&error), "{} {body}: {error}", route.target);
                     rejected += 1;
                 }
@@ -156,6 +155,27 @@ async fn an_error_names_the_field_or_the_request_to_use() {
     ] {
         let error = error_of(&send_line(member, call).await);
         assert!(error.contains(expected), "{call}: {error}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_in_a_transaction_has_the_whole_path() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+
+    let get = json!({ "get": { "key": "a" } });
+    for (body, path) in [
+        (json!({ "then": [get, get, { "put": { "ttl": "1s" } }] }), "then[2].put.ttl"),
+        (json!({ "then": [{ "put": { "key": "a", "value": 7 } }] }), "then[0].put.value"),
+        (json!({ "else": [get, { "increment": {} }] }), "else[1].increment"),
+        (json!({ "else": [{ "get": { "key_base64": "*" } }] }), "else[0].get.key_base64"),
+        (json!({ "if": [{ "key": "a", "is": 1 }] }), "if[0].is"),
+        (json!({ "if": [{ "key": "a", "is": "<", "value": 1.5 }] }), "if[0].value"),
+        (json!({ "ack": [{ "delivery": -1 }] }), "ack[0].delivery"),
+        (json!({ "send": [{ "topic": "t", "message": 7 }] }), "send[0].message"),
+    ] {
+        let answer = send_line(member, &format!("POST /txn?encoding=text {body}")).await;
+        assert!(error_of(&answer).starts_with(&format!("{path}: ")), "{body}: {answer:?}");
     }
 }
 

@@ -16,7 +16,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use super::conditions::{self, Dialect};
-use super::fields::{either, missing, object};
+use super::fields::{either, missing};
 use crate::common::{KeyRange, prefix_range};
 use crate::rest::error::ApiError;
 use crate::rest::kv::expiry::expiring;
@@ -24,12 +24,13 @@ use crate::rest::kv::op;
 use crate::rest::kv::past::Revision;
 use crate::rest::lease::{LeaseId, Ttl};
 use crate::rest::request::encoding::Encoding;
-use crate::rest::request::{self, bad_json, present};
+use crate::rest::request::{self, bad_json, each, object, present};
 
 const EXAMPLE: &str =
     r#"{"if":[{"key":"a","exists":false}],"then":[{"put":{"key":"a","value":7}}]}"#;
-const OPERATION_EXAMPLE: &str =
-    r#"operations such as {"put":{"key":"a","value":7}} or {"delete":{"prefix":"a/"}}"#;
+const OPERATION_EXAMPLE: &str = r#"operations such as {"put":{"key":"a","value":7}}"#;
+const GET_EXAMPLE: &str = r#"operations such as {"get":{"prefix":"a/"}}"#;
+const DELETE_EXAMPLE: &str = r#"operations such as {"delete":{"key":"a"}}"#;
 const INCREMENT_EXAMPLE: &str = r#"increments such as {"increment":{"key":"stock","by":-1}}"#;
 const ACK_EXAMPLE: &str = r#"acknowledgements such as {"topic":"jobs","delivery":1}"#;
 const SEND_EXAMPLE: &str = r#"messages such as {"topic":"jobs","message":"first"}"#;
@@ -42,14 +43,12 @@ pub(super) fn parse(
 ) -> Result<TransactRequest, ApiError> {
     let Lists { comparisons, then, otherwise, ack, send } = request::json(body, EXAMPLE)?;
 
-    let mut compare = Vec::new();
-    for raw in elements(comparisons, ops_max, TooManyOps)? {
-        compare.push(conditions::parse(raw, dialect)?);
-    }
+    let comparisons = elements("if", comparisons, ops_max, TooManyOps)?;
+    let compare = each("if", comparisons, |raw| conditions::parse(raw, dialect))?;
 
     let encoding = dialect.encoding;
-    let success = parse_operations(then, encoding, ops_max)?;
-    let failure = parse_operations(otherwise, encoding, ops_max)?;
+    let success = parse_operations("then", then, encoding, ops_max)?;
+    let failure = parse_operations("else", otherwise, encoding, ops_max)?;
     let acks = parse_acks(ack)?;
     let appends = parse_sends(send, encoding)?;
 
@@ -86,31 +85,31 @@ struct Operation<'a> {
     increment: Option<&'a RawValue>,
 }
 
+/// Parses the branch in the field `name`.
 fn parse_operations(
+    name: &str,
     list: Option<&RawValue>,
     encoding: Encoding,
     ops_max: usize,
 ) -> Result<Vec<RequestOp>, ApiError> {
-    let mut operations = Vec::new();
-    for raw in elements(list, ops_max, TooManyOps)? {
-        operations.push(op(parse_operation(raw, encoding)?));
-    }
-    Ok(operations)
+    let operations = elements(name, list, ops_max, TooManyOps)?;
+    each(name, operations, |raw| parse_operation(raw, encoding).map(op))
 }
 
 fn parse_operation(raw: &RawValue, encoding: Encoding) -> Result<Request, ApiError> {
     let Operation { put, delete, get, increment } = object(raw, OPERATION_EXAMPLE)?;
 
-    match (put, delete, get, increment) {
-        (Some(put), None, None, None) => parse_put(put, encoding),
-        (None, Some(delete), None, None) => parse_delete(delete),
-        (None, None, Some(get), None) => parse_get(get),
-        (None, None, None, Some(increment)) => parse_increment(increment),
-        _ => Err(bad_json(
-            &"expected exactly one of put, delete, get and increment",
-            OPERATION_EXAMPLE,
-        )),
-    }
+    let (name, parsed) = match (put, delete, get, increment) {
+        (Some(put), None, None, None) => ("put", parse_put(put, encoding)),
+        (None, Some(delete), None, None) => ("delete", parse_delete(delete)),
+        (None, None, Some(get), None) => ("get", parse_get(get)),
+        (None, None, None, Some(increment)) => ("increment", parse_increment(increment)),
+        _ => {
+            let reason = "expected exactly one of put, delete, get and increment";
+            return Err(bad_json(&reason, OPERATION_EXAMPLE));
+        }
+    };
+    parsed.map_err(|error| error.within(name))
 }
 
 /// The argument of `put`.
@@ -129,7 +128,8 @@ struct Put<'a> {
 fn parse_put(raw: &RawValue, encoding: Encoding) -> Result<Request, ApiError> {
     let Put { key, key_base64, value, value_base64, lease, ttl } = object(raw, OPERATION_EXAMPLE)?;
     let key = either("key", key.map(Bytes::from), key_base64)?;
-    let value = value.map(|raw| encoding.bytes(raw)).transpose()?;
+    let value = value.map(|raw| encoding.bytes(raw));
+    let value = value.transpose().map_err(|error| error.within("value"))?;
     let value = either("value", value, value_base64)?;
 
     let put = PutRequest {
@@ -182,7 +182,7 @@ struct Keys {
 
 impl Keys {
     /// Returns the key or the prefix. As in etcd, the range of a single key has an empty end.
-    fn into_range(self) -> Result<KeyRange, ApiError> {
+    fn into_range(self, example: &str) -> Result<KeyRange, ApiError> {
         let key = either("key", self.key.map(Bytes::from), self.key_base64)?;
         let prefix = either("prefix", self.prefix.map(Bytes::from), self.prefix_base64)?;
 
@@ -190,7 +190,7 @@ impl Keys {
             (Some(key), None) => Ok(KeyRange { start: key, end: Bytes::new() }),
             (None, Some(prefix)) => Ok(prefix_range(&prefix)),
             (None, None) | (Some(_), Some(_)) => {
-                Err(bad_json(&"expected exactly one of key and prefix", OPERATION_EXAMPLE))
+                Err(bad_json(&"expected exactly one of key and prefix", example))
             }
         }
     }
@@ -201,7 +201,7 @@ impl Keys {
 }
 
 fn parse_delete(raw: &RawValue) -> Result<Request, ApiError> {
-    let keys: Keys = object(raw, OPERATION_EXAMPLE)?;
+    let keys: Keys = object(raw, DELETE_EXAMPLE)?;
     if keys.has_empty_prefix() && !keys.all {
         return Err(ApiError::bad_request(
             "the prefix of a delete is empty, which selects all keys, so nothing has changed; add \
@@ -214,16 +214,16 @@ fn parse_delete(raw: &RawValue) -> Result<Request, ApiError> {
         ));
     }
 
-    let KeyRange { start, end } = keys.into_range()?;
+    let KeyRange { start, end } = keys.into_range(DELETE_EXAMPLE)?;
     let delete = DeleteRangeRequest { key: start, range_end: end, prev_kv: false };
     Ok(Request::RequestDeleteRange(delete))
 }
 
 fn parse_get(raw: &RawValue) -> Result<Request, ApiError> {
-    let keys: Keys = object(raw, OPERATION_EXAMPLE)?;
+    let keys: Keys = object(raw, GET_EXAMPLE)?;
     let revision = keys.revision.map_or(0, |Revision(revision)| revision);
 
-    let KeyRange { start, end } = keys.into_range()?;
+    let KeyRange { start, end } = keys.into_range(GET_EXAMPLE)?;
     let range = RangeRequest { key: start, range_end: end, revision, ..RangeRequest::default() };
     Ok(Request::RequestRange(range))
 }
@@ -239,14 +239,15 @@ struct Ack {
 /// Parses the acknowledgements. Consecutive ones for the same topic share a request.
 fn parse_acks(list: Option<&RawValue>) -> Result<Vec<AckRequest>, ApiError> {
     let mut acks: Vec<AckRequest> = Vec::new();
-    for raw in elements(list, MESSAGES_MAX, AckCount)? {
+    each("ack", elements("ack", list, MESSAGES_MAX, AckCount)?, |raw| {
         let Ack { topic, delivery } = object(raw, ACK_EXAMPLE)?;
 
         match acks.last_mut() {
             Some(last) if last.topic == topic => last.deliveries.push(delivery),
             Some(_) | None => acks.push(AckRequest { topic, deliveries: vec![delivery] }),
         }
-    }
+        Ok(())
+    })?;
     Ok(acks)
 }
 
@@ -268,9 +269,10 @@ fn parse_sends(
     encoding: Encoding,
 ) -> Result<Vec<AppendRequest>, ApiError> {
     let mut appends: Vec<AppendRequest> = Vec::new();
-    for raw in elements(list, MESSAGES_MAX, TooManyMessages)? {
+    each("send", elements("send", list, MESSAGES_MAX, TooManyMessages)?, |raw| {
         let NewMessage { topic, message, message_base64, delay_ms } = object(raw, SEND_EXAMPLE)?;
-        let message = message.map(|raw| encoding.message_bytes(raw)).transpose()?;
+        let message = message.map(|raw| encoding.message_bytes(raw));
+        let message = message.transpose().map_err(|error| error.within("message"))?;
         let message = either("message", message, message_base64)?;
         let message = message.ok_or_else(|| missing("message", SEND_EXAMPLE))?;
 
@@ -282,18 +284,20 @@ fn parse_sends(
                 appends.push(AppendRequest { topic, messages: vec![message], delay_ms });
             }
         }
-    }
+        Ok(())
+    })?;
     Ok(appends)
 }
 
-/// Returns the unparsed elements of an optional list.
-fn elements(
-    list: Option<&RawValue>,
+/// Returns the unparsed elements of the optional list in the field `name`.
+fn elements<'a>(
+    name: &str,
+    list: Option<&'a RawValue>,
     length_max: usize,
     too_long: impl Into<ApiError>,
-) -> Result<Vec<&RawValue>, ApiError> {
+) -> Result<Vec<&'a RawValue>, ApiError> {
     let Some(list) = list else { return Ok(Vec::new()) };
-    request::list(list, length_max, too_long, EXAMPLE)
+    request::list(list, length_max, too_long, EXAMPLE).map_err(|error| error.within(name))
 }
 
 #[cfg(test)]

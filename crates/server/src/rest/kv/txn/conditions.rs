@@ -8,10 +8,10 @@ use quorate_proto::etcdserverpb::{Compare, CounterBounds};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 
-use super::fields::{either, missing, object};
+use super::fields::{either, missing};
 use crate::rest::error::ApiError;
 use crate::rest::request::encoding::Encoding;
-use crate::rest::request::present;
+use crate::rest::request::{object, present};
 
 const EXAMPLE: &str = r#"comparisons such as {"key":"a","revision":41}"#;
 
@@ -48,6 +48,7 @@ struct Comparison<'a> {
 
 /// The relation of a key's property to the operand.
 #[derive(Clone, Copy, Default, Deserialize)]
+#[serde(variant_identifier, expecting = "a relation in quotes")]
 enum Relation {
     #[default]
     #[serde(rename = "=")]
@@ -69,12 +70,15 @@ impl Comparison<'_> {
         let key = either("key", self.key.map(Bytes::from), self.key_base64)?;
         let key = key.ok_or_else(|| missing("key", EXAMPLE))?;
 
+        let value = self.value.map(|raw| value_operand(self.is, raw, dialect));
+        let value = value.transpose().map_err(|error| error.within("value"))?;
+
         // The creation revision of a missing key is 0.
         let operands = [
             self.revision.map(TargetUnion::ModRevision),
             self.create_revision.map(TargetUnion::CreateRevision),
             self.version.map(TargetUnion::Version),
-            self.value.map(|raw| value_operand(self.is, raw, dialect)).transpose()?,
+            value,
             either("value", None, self.value_base64)?.map(TargetUnion::Value),
             self.exists.map(|_| TargetUnion::CreateRevision(0)),
         ];

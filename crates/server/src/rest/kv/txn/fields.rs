@@ -1,19 +1,10 @@
 //! The parsing that all elements in the body of `POST /txn` share.
 
 use bytes::Bytes;
-use serde::Deserialize;
-use serde_json::value::RawValue;
 
 use crate::rest::error::ApiError;
+use crate::rest::request::bad_json;
 use crate::rest::request::encoding::decode_base64;
-use crate::rest::request::{self, bad_json};
-
-pub(super) fn object<'a, T: Deserialize<'a>>(
-    raw: &'a RawValue,
-    example: &str,
-) -> Result<T, ApiError> {
-    request::json(raw.get().as_bytes(), example)
-}
 
 /// Returns the bytes of the field `name`, or of its twin in base64. Fails if both are present.
 pub(super) fn either(
@@ -23,7 +14,10 @@ pub(super) fn either(
 ) -> Result<Option<Bytes>, ApiError> {
     match (plain, base64) {
         (plain, None) => Ok(plain),
-        (None, Some(text)) => decode_base64(&text).map(Some),
+        (None, Some(text)) => {
+            let decoded = decode_base64(&text);
+            decoded.map(Some).map_err(|error| error.within(format!("{name}_base64")))
+        }
         (Some(_), Some(_)) => {
             Err(ApiError::bad_request(format!("{name} and {name}_base64: send one of the two")))
         }
