@@ -141,27 +141,31 @@ impl Skipped {
         self.conflicts.count + self.refusals.count
     }
 
-    pub(super) fn has_refusals(&self) -> bool {
-        self.refusals.count > 0
-    }
-
     /// Lists the keys on stderr, and fails if there are any. `reason` explains a conflict.
     pub(super) fn check(self, reason: &str) -> Result<(), Failure> {
-        self.conflicts.list("skipped");
-        self.refusals.list("refused");
-        if self.count() == 0 {
-            return Ok(());
+        if self.conflicts.count == 0 {
+            return self.check_refusals();
         }
 
+        self.conflicts.list("skipped");
         let conflicts = format!("skipped {}, {reason}", keys(self.conflicts.count));
-        let Some((key, cause)) = self.refusals.first.first().zip(self.cause) else {
+        if self.refusals.count == 0 {
             return Err(Failure::new(conflicts).with_code(EXIT_CONFLICT));
-        };
+        }
 
         // A refusal is an error, so it determines the exit status. Conflicts are only mentioned.
-        if self.conflicts.count > 0 {
-            note(&format!("Also {conflicts}."));
-        }
+        let refused = self.check_refusals();
+        note(&format!("Also {conflicts}."));
+        refused
+    }
+
+    /// Lists the keys that the cluster has refused on stderr, and fails if there are any.
+    pub(super) fn check_refusals(&self) -> Result<(), Failure> {
+        let Some((key, cause)) = self.refusals.first.first().zip(self.cause.as_ref()) else {
+            return Ok(());
+        };
+
+        self.refusals.list("refused");
         Err(Failure::new(format!(
             "the cluster refused {}, first '{}': {cause}. Once that is fixed, repeat the command",
             keys(self.refusals.count),
@@ -223,6 +227,11 @@ impl<'a> Writer<'a> {
         }
 
         Ok(())
+    }
+
+    /// Returns the number of keys that have the result of their write.
+    pub(super) fn written(&self) -> usize {
+        self.done - self.skipped.count()
     }
 
     pub(super) fn finish(self) -> Skipped {

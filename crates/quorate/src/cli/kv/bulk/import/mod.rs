@@ -109,11 +109,11 @@ impl Import {
         }
 
         let mut writer = Writer::new(&session.client, file_keys.count());
-        let pairs = self.read(source, async |part| writer.apply(part).await).await?;
+        self.read(source, async |part| writer.apply(part).await).await?;
+        let imported = writer.written();
         let skipped = writer.finish();
 
         // An old key may be the only one with a setting that a skipped key was to replace.
-        let imported = pairs - skipped.count();
         let pruned = match prune {
             Some(prune) if skipped.count() == 0 => {
                 let pruned = prune.run(&session.client, &file_keys).await;
@@ -162,12 +162,12 @@ impl Import {
         unmatched.map_or(Ok(checked), |prune| Err(prune.refusal(&name)))
     }
 
-    /// Passes the writes of the source to `visit` in parts, and returns their number.
+    /// Passes the writes of the source to `visit` in parts.
     async fn read(
         &self,
         source: Source,
         mut visit: impl AsyncFnMut(&[Write]) -> Result<(), Failure>,
-    ) -> Result<usize, Failure> {
+    ) -> Result<(), Failure> {
         // Revision 0 requires that the key is missing.
         let expected = if self.overwrite { None } else { Some(0) };
 
@@ -186,8 +186,7 @@ impl Import {
                 self.name(),
                 keys(pairs)
             ))
-        })?;
-        Ok(pairs)
+        })
     }
 }
 

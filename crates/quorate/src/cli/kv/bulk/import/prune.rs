@@ -34,7 +34,7 @@ pub(super) enum Surplus {
 }
 
 /// The numbers of the keys that the file lacks.
-#[derive(Clone, Copy, Default)]
+#[derive(Clone, Copy)]
 pub(super) struct Pruned {
     pub(super) deleted: usize,
     pub(super) spared: usize,
@@ -94,17 +94,14 @@ impl Prune {
     pub(super) async fn run(&self, client: &Client, file: &KeySet) -> Result<Pruned, Failure> {
         let mut pairs = Pairs::of_prefix(client, &self.prefix, 0);
         let mut writer = Writer::new(client, None);
-        let mut pruned = Pruned::default();
+        let mut spared = 0;
 
         let mut part = Vec::new();
         let unlisted = |error| Failure::new(format!("{error}. Repeat the command"));
         while let Some(surplus) = self.next_surplus(&mut pairs, file).await.map_err(unlisted)? {
             match surplus {
-                Surplus::Obsolete(write) => {
-                    pruned.deleted += 1;
-                    part.push(write);
-                }
-                Surplus::Spared(_) => pruned.spared += 1,
+                Surplus::Obsolete(write) => part.push(write),
+                Surplus::Spared(_) => spared += 1,
             }
 
             if part.len() == PART_KEYS_MAX {
@@ -113,13 +110,11 @@ impl Prune {
         }
         writer.apply(&part).await?;
 
-        // A key that has changed after its listing fails the condition of its deletion.
+        let deleted = writer.written();
         let skipped = writer.finish();
-        pruned.deleted -= skipped.count();
-        pruned.spared += skipped.count();
-        if skipped.has_refusals() {
-            skipped.check("which changed during the command")?;
-        }
-        Ok(pruned)
+        skipped.check_refusals()?;
+
+        // A key that has changed after its listing fails the condition of its deletion.
+        Ok(Pruned { deleted, spared: spared + skipped.count() })
     }
 }
