@@ -131,23 +131,18 @@ fn a_value_and_a_message_keep_every_byte() {
 }
 
 #[test]
-fn values_follow_the_rule_of_rest_except_in_an_export() {
+fn a_string_that_contains_json_is_imported_only_after_a_choice() {
     let shell = Shell::start();
-    for (value, stored, exported) in [
-        (r#""blue""#, "blue", "blue"),
-        (r#""7""#, r#""7""#, "7"),
-        (r#""a\r\nb""#, "a\r\nb", "a\r\nb"),
-        ("1.50", "1.50", "1.50"),
-        ("null", "null", "null"),
-        (r#"{"a": true}"#, r#"{"a": true}"#, r#"{"a": true}"#),
-    ] {
-        let pair = format!(r#"{{"key": "k", "value": {value}}}"#);
-        shell.accepts("import - --overwrite --prefix object/", format!(r#"{{"k": {value}}}"#));
-        shell.accepts("import - --overwrite --prefix lines/ --lines", &pair);
-        shell.accepts("import - --overwrite --prefix array/", format!("[{pair}]"));
+    let file = r#"{"user": "ada", "python": "3.10"}"#;
 
-        let expected = json!({"object/k": stored, "lines/k": stored, "array/k": exported});
-        assert_eq!(shell.keys(), expected);
+    let refused = shell.feed("import -", file);
+    let is_explained = ["'python'", "--strings"].iter().all(|text| refused.stderr.contains(text));
+    assert!(refused.code == Some(1) && is_explained, "{refused:?}");
+    assert_eq!(shell.keys(), json!({}));
+
+    for (form, stored) in [("text", "3.10"), ("json", r#""3.10""#)] {
+        shell.accepts(&format!("import - --overwrite --strings {form}"), file);
+        assert_eq!(shell.keys(), json!({"user": "ada", "python": stored}));
     }
 }
 

@@ -17,6 +17,7 @@ mod firefox;
 mod first_start;
 mod hosts;
 mod jobs;
+mod listings;
 mod membership;
 mod metrics;
 mod mistakes;

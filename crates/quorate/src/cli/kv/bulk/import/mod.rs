@@ -3,9 +3,14 @@
 //! **Invariant:** the whole file is checked before the first write, so an invalid one changes
 //! nothing. The file may be larger than the memory.
 
+mod document;
 mod file;
+mod foreign;
+mod listing;
+mod pair;
 mod preview;
 mod prune;
+mod puts;
 mod source;
 
 use std::ffi::OsString;
@@ -18,7 +23,8 @@ use tokio::task::spawn_blocking;
 use self::file::{Format, Layout};
 use self::preview::Preview;
 use self::prune::{Prune, Pruned};
-use self::source::{KeySet, Source};
+use self::puts::Strings;
+use self::source::{Checked, Source};
 use super::keys;
 use super::write::{Write, Writer};
 use crate::cli::argument;
@@ -36,9 +42,9 @@ const EXAMPLES: &str = r#"Examples:
     quorate import all.json --prefix app/ --overwrite --prune app/ --dry-run
                                               list what would make app/ equal to these files
 
-In an object and with --lines, a string is stored without its quotes, and any other value as its
-JSON text. A string that contains valid JSON, such as "80", keeps its quotes. In the array that
-`export` writes, a string is always the exact value.
+A string is stored without its quotes, and any other value as its JSON text. If an object or a line
+has a string that contains JSON, such as "3.10", the command needs --strings. The outputs of
+`export` and of `get -w json` have the exact values, and need no flag.
 
 The whole file is checked first. The keys are then written in batches, so an import is not atomic.
 Only the members know their --max-request-bytes, so a larger value fails during the import.
@@ -57,7 +63,7 @@ const CONFLICT: &str =
 const PART_KEYS_MAX: usize = 10_000;
 const PART_BYTES_MAX: usize = 4 << 20;
 
-/// Write the keys of a JSON object, of JSON Lines, or of an export
+/// Write the keys of a JSON object, of JSON Lines, or of an export or a listing
 #[derive(Args, Debug)]
 #[command(after_help = EXAMPLES)]
 pub(crate) struct Import {
@@ -75,6 +81,10 @@ pub(crate) struct Import {
     /// Read JSON Lines: on each line, an object with a key and a value
     #[arg(long)]
     lines: bool,
+
+    /// How to store a string that contains JSON, such as "3.10"
+    #[arg(long, value_name = "FORM")]
+    strings: Option<Strings>,
 
     /// Delete the keys below this prefix that the file lacks, such as app/
     #[arg(long, value_name = "PREFIX/")]
@@ -97,7 +107,14 @@ impl Import {
             Some(prefix) => Some(Prune::begin(&session.client, prefix).await?),
             None => None,
         };
-        let (source, file_keys) = self.check(prune.as_ref())?;
+        let Checked { source, keys: file_keys, findings } = self.check(prune.as_ref())?;
+        if findings.leased > 0 {
+            session.warn(&format!(
+                "the listing has {} with a lease, which an import makes permanent; to omit such \
+                 keys, use 'quorate export', or jq 'del(.kvs[] | select(.lease))'",
+                keys(findings.leased)
+            ));
+        }
 
         if self.dry_run {
             let mut preview = Preview::new(session);
@@ -140,10 +157,11 @@ impl Import {
     }
 
     /// Reads the whole input, and fails unless it can be imported.
-    fn check(&self, prune: Option<&Prune>) -> Result<(Source, KeySet), Failure> {
+    fn check(&self, prune: Option<&Prune>) -> Result<Checked, Failure> {
         let layout = Layout {
             format: if self.lines { Format::Lines } else { Format::Document },
             prefix: argument::bytes(self.prefix.clone().unwrap_or_default()),
+            strings: self.strings,
         };
 
         // This stays only if no key lies below the prefix.

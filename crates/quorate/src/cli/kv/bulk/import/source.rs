@@ -7,6 +7,7 @@ use std::path::Path;
 use sha2::{Digest, Sha256};
 
 use super::file::{self, Layout};
+use super::puts::Findings;
 use crate::cli::input;
 use crate::cli::kv::bulk::change::Change;
 use crate::cli::kv::bulk::progress;
@@ -17,6 +18,13 @@ pub(super) struct Source {
     /// The input itself, or its private copy if it can be read only once.
     file: File,
     layout: Layout,
+}
+
+/// The result of reading an input for the first time.
+pub(super) struct Checked {
+    pub(super) source: Source,
+    pub(super) keys: KeySet,
+    pub(super) findings: Findings,
 }
 
 /// The keys of an input. A key may be long, so only its fingerprint is kept.
@@ -41,7 +49,7 @@ impl Source {
         path: &Path,
         layout: Layout,
         mut inspect: impl FnMut(&[u8]),
-    ) -> Result<(Self, KeySet), String> {
+    ) -> Result<Checked, String> {
         let bar = progress("checked");
         let mut fingerprints = Vec::new();
         let record = |change: Change| {
@@ -51,14 +59,14 @@ impl Source {
             Ok(())
         };
 
-        let file = if path == Path::new("-") {
+        let (file, findings) = if path == Path::new("-") {
             input::ask_for("the JSON");
             read_and_copy(io::stdin(), &layout, record)?
         } else {
             let file = File::open(path).map_err(|error| format!("{error}; check the path"))?;
             if file.metadata().is_ok_and(|metadata| metadata.is_file()) {
-                file::read(&file, &layout, record)?;
-                file
+                let findings = file::read(&file, &layout, record)?;
+                (file, findings)
             } else {
                 read_and_copy(file, &layout, record)?
             }
@@ -71,7 +79,7 @@ impl Source {
         if let Some(equal) = fingerprints.windows(2).find(|adjacent| adjacent[0] == adjacent[1]) {
             source.refuse_duplicate(equal[0])?;
         }
-        Ok((source, KeySet { sorted: fingerprints }))
+        Ok(Checked { source, keys: KeySet { sorted: fingerprints }, findings })
     }
 
     /// Passes the put of each pair to `visit`, until that fails.
@@ -80,7 +88,8 @@ impl Source {
         visit: impl FnMut(Change) -> Result<(), String>,
     ) -> Result<(), String> {
         self.file.rewind().map_err(|error| error.to_string())?;
-        file::read(&self.file, &self.layout, visit)
+        file::read(&self.file, &self.layout, visit)?;
+        Ok(())
     }
 
     /// Fails at the second key with this fingerprint, so that the error has its name and its line.
@@ -103,16 +112,16 @@ fn fingerprint(key: &[u8]) -> Fingerprint {
     *Sha256::digest(key).first_chunk().expect("the digest has 32 bytes")
 }
 
-/// Reads an input like [`file::read`], and returns a copy of it. The copy has no name, so no other
-/// user can open it, and it ends with this process.
+/// Reads an input like [`file::read`], and also returns a copy of it. The copy has no name, so no
+/// other user can open it, and it ends with this process.
 fn read_and_copy(
     input: impl Read + Send,
     layout: &Layout,
     visit: impl FnMut(Change) -> Result<(), String>,
-) -> Result<File, String> {
+) -> Result<(File, Findings), String> {
     let copy = tempfile::tempfile().map_err(|error| no_copy(&error).to_string())?;
-    file::read(Tee { input, copy: &copy }, layout, visit)?;
-    Ok(copy)
+    let findings = file::read(Tee { input, copy: &copy }, layout, visit)?;
+    Ok((copy, findings))
 }
 
 fn no_copy(error: &io::Error) -> io::Error {
