@@ -212,12 +212,60 @@ fn a_dry_run_lists_what_a_prune_then_does() {
 }
 
 #[test]
+fn a_prune_reads_a_pipe_only_with_consent() {
+    let shell = Shell::start();
+
+    for (flags, code, left) in [
+        ("- --prune app/", 2, "app/old"),
+        ("/dev/stdin --prune app/", 2, "app/old"),
+        ("- --prune app/ --dry-run", 0, "app/old"),
+        ("- --prune app/ --yes", 0, "app/new"),
+    ] {
+        shell.succeeds("put app/old 1");
+        let (input, mut output) = std::io::pipe().unwrap();
+        output.write_all(br#"{"app/new": 1}"#).unwrap();
+        drop(output);
+
+        let outcome = run_command(shell.command(&format!("import {flags}")).stdin(input));
+        assert_eq!(outcome.code, Some(code), "{flags}: {outcome:?}");
+        assert_eq!(shell.keys(), json!({left: "1"}), "{flags}");
+    }
+}
+
+#[test]
+fn a_prune_refuses_to_double_the_prefix() {
+    let shell = Shell::start();
+
+    // The prefix is doubled only if it is not empty, and all keys have it.
+    for (file, flags, code, is_reported, expected) in [
+        (json!({"a/k": 2}), "--prefix=a/ --prune a/", 1, true, json!({"a/k": "1"})),
+        (json!({"a/k": 2}), "--prefix=a/", 0, true, json!({"a/k": "1", "a/a/k": "2"})),
+        (json!({"a/k": 2}), "--prefix= --prune a/", 0, false, json!({"a/k": "2"})),
+        (
+            json!({"a/k": 2, "l": 3}),
+            "--prefix=a/ --prune a/",
+            0,
+            false,
+            json!({"a/a/k": "2", "a/l": "3"}),
+        ),
+    ] {
+        shell.succeeds("del a/ --prefix");
+        shell.succeeds("put a/k 1");
+
+        let outcome = shell.feed(&format!("import - --overwrite {flags}"), file.to_string());
+        assert_eq!(outcome.code, Some(code), "{flags}: {outcome:?}");
+        assert_eq!(outcome.stderr.contains("'a/a/'"), is_reported, "{flags}: {outcome:?}");
+        assert_eq!(shell.keys(), expected, "{flags}");
+    }
+}
+
+#[test]
 fn a_prune_spares_the_keys_that_change_after_it_began() {
     let shell = Shell::start();
     shell.accepts("import -", r#"{"app/gone": 1, "app/touched": 1}"#);
 
     // This exceeds the capacity of a pipe, so the command has begun once the write returns.
-    let mut import = shell.spawn("import - --prune app/");
+    let mut import = shell.spawn("import - --prune app/ --yes");
     let mut input = import.stdin.take().unwrap();
     input.write_all(" ".repeat(2 << 20).as_bytes()).unwrap();
 

@@ -23,13 +23,13 @@ use tokio::task::spawn_blocking;
 use self::file::{Format, Layout};
 use self::preview::Preview;
 use self::prune::{Prune, Pruned};
-use self::puts::Strings;
+use self::puts::{Findings, Strings};
 use self::source::{Checked, Source};
 use super::keys;
 use super::write::{Write, Writer};
 use crate::cli::argument;
 use crate::cli::failure::Failure;
-use crate::cli::output::Outcome;
+use crate::cli::output::{Outcome, Style, cell};
 use crate::cli::session::Session;
 use crate::output::note;
 
@@ -51,13 +51,17 @@ Only the members know their --max-request-bytes, so a larger value fails during 
 A key that already has its value and no lease is not written again, so you may repeat an import.
 The file may have any size. A pipe is copied to a private file in TMPDIR.
 
---prune refuses a file that has no key below its prefix. It deletes only after all keys were
-written, and spares each key that has a lease, or has changed since the command began.
+--prune refuses a file that has no key below its prefix, or whose keys all begin with --prefix
+already. It deletes only after all keys were written, and spares each key that has a lease, or has
+changed since the command began.
 
 Exit status: 0 on success, 3 if keys with other values were skipped, and 1 after an error."#;
 
 const CONFLICT: &str =
     "with another value or an expiry in the store; to replace it, add --overwrite";
+
+const PIPE_NEEDS_FLAG: &str = "--prune cannot know whether a pipe is complete, and would delete \
+    the keys that a failed program has left out; write the input to a file first, or add --yes";
 
 /// The number of keys, and the size, after which the reader passes its writes on.
 const PART_KEYS_MAX: usize = 10_000;
@@ -93,6 +97,10 @@ pub(crate) struct Import {
     /// List all changes, but write nothing
     #[arg(long)]
     dry_run: bool,
+
+    /// Allow --prune with a pipe, although a failed program may have left that incomplete
+    #[arg(long, short, requires = "prune")]
+    yes: bool,
 }
 
 impl Import {
@@ -103,18 +111,17 @@ impl Import {
                 .warn("--prefix adds no separator; for keys such as app/colour, use --prefix app/");
         }
 
+        let may_delete = self.prune.is_some() && !self.dry_run;
+        if may_delete && !self.yes && source::is_stream(&self.file) {
+            return Err(Failure::usage(PIPE_NEEDS_FLAG));
+        }
+
         let prune = match self.prune.clone() {
             Some(prefix) => Some(Prune::begin(&session.client, prefix).await?),
             None => None,
         };
         let Checked { source, keys: file_keys, findings } = self.check(prune.as_ref())?;
-        if findings.leased > 0 {
-            session.warn(&format!(
-                "the listing has {} with a lease, which an import makes permanent; to omit such \
-                 keys, use 'quorate export', or jq 'del(.kvs[] | select(.lease))'",
-                keys(findings.leased)
-            ));
-        }
+        self.review(session, &findings)?;
 
         if self.dry_run {
             let mut preview = Preview::new(session);
@@ -178,6 +185,36 @@ impl Import {
             ))
         })?;
         unmatched.map_or(Ok(checked), |prune| Err(prune.refusal(&name)))
+    }
+
+    /// Warns of a valid file that will probably not give the intended keys. Fails instead if
+    /// `--prune` would then delete those.
+    fn review(&self, session: &Session, findings: &Findings) -> Result<(), Failure> {
+        if let Some(prefix) = self.prefix.as_ref().filter(|_| findings.is_prefix_doubled()) {
+            let prefix = cell(prefix.as_encoded_bytes(), Style::Plain);
+            let cause = format!(
+                "all keys of {} begin with '{prefix}' already, and --prefix makes that \
+                 '{prefix}{prefix}'",
+                self.name()
+            );
+
+            if self.prune.is_some() {
+                return Err(Failure::new(format!(
+                    "{cause}, so --prune would delete the originals; nothing was changed. Omit \
+                     --prefix"
+                )));
+            }
+            session.warn(&format!("{cause}; to keep the keys as they are, omit --prefix"));
+        }
+
+        if findings.leased > 0 {
+            session.warn(&format!(
+                "the listing has {} with a lease, which an import makes permanent; to omit such \
+                 keys, use 'quorate export', or jq 'del(.kvs[] | select(.lease))'",
+                keys(findings.leased)
+            ));
+        }
+        Ok(())
     }
 
     /// Passes the writes of the source to `visit` in parts.

@@ -28,6 +28,16 @@ pub(super) enum Strings {
 pub(super) struct Findings {
     /// The number of keys that had a lease when they were listed.
     pub(super) leased: u64,
+    /// The number of keys, and of those that begin with a non-empty prefix before it is added.
+    keys: u64,
+    prefixed: u64,
+}
+
+impl Findings {
+    /// Returns whether the file has keys, and each of them would have the prefix twice.
+    pub(super) fn is_prefix_doubled(&self) -> bool {
+        self.keys > 0 && self.prefixed == self.keys
+    }
 }
 
 /// The receiver of a file's pairs, which passes their puts on.
@@ -73,6 +83,10 @@ impl<'a> Puts<'a> {
             self.ambiguous.get_or_insert(key);
             return Ok(());
         };
+
+        let is_prefixed = !self.prefix.is_empty() && key.starts_with(self.prefix);
+        self.findings.keys += 1;
+        self.findings.prefixed += u64::from(is_prefixed);
 
         let key = [self.prefix, &key].concat();
         if key.is_empty() {

@@ -1,7 +1,8 @@
 //! The input of an import, which is read twice: to check all of it, and then to write it.
 
-use std::fs::File;
+use std::fs::{self, File};
 use std::io::{self, Read, Seek, Write};
+use std::os::fd::AsFd;
 use std::path::Path;
 
 use sha2::{Digest, Sha256};
@@ -103,6 +104,19 @@ impl Source {
             Err(format!("the key '{}' appears twice", cell(change.key(), Style::Plain)))
         })
     }
+}
+
+/// Returns whether a path, or standard input for `-`, is a pipe or another stream. Unlike a file, a
+/// stream also ends if its writer fails.
+pub(super) fn is_stream(path: &Path) -> bool {
+    let metadata = if path == Path::new("-") {
+        io::stdin().as_fd().try_clone_to_owned().and_then(|input| File::from(input).metadata())
+    } else {
+        fs::metadata(path)
+    };
+
+    // Reading the input reports a wrong path.
+    metadata.is_ok_and(|metadata| !metadata.is_file() && !metadata.is_dir())
 }
 
 /// A hash of a key, which is too long for two keys to share it.
