@@ -1,5 +1,6 @@
 //! The parsers of the arguments that commands of several subjects take.
 
+use std::env;
 use std::ffi::{OsStr, OsString};
 
 use bytes::Bytes;
@@ -21,6 +22,16 @@ pub(super) fn bytes(argument: OsString) -> Bytes {
 /// Returns whether a key ends with `*`, which Redis and shells take for a wildcard.
 pub(super) fn is_pattern(key: &OsStr) -> bool {
     key.as_encoded_bytes().ends_with(b"*")
+}
+
+/// Returns whether the command line has `--`. clap does not say where that was.
+pub(super) fn has_escape() -> bool {
+    env::args_os().any(|argument| argument == "--")
+}
+
+/// Returns whether an argument stands for standard input. After `--`, a dash is ordinary text.
+pub(super) fn names_input(argument: &OsStr) -> bool {
+    argument == "-" && !has_escape()
 }
 
 /// Parses a hexadecimal lease id.

@@ -51,6 +51,23 @@ fn a_deletion_of_unnamed_keys_needs_its_flag_except_in_etcdctl() {
 }
 
 #[test]
+fn a_dash_is_standard_input_unless_it_is_escaped_or_in_etcdctl() {
+    let shell = Shell::start();
+    let path = shell.directory.path().join("input");
+    fs::write(&path, "input").unwrap();
+
+    for (program, line, stored) in [
+        ("quorate", "put k -", "input\n"),
+        ("quorate", "put k -- -", "-\n"),
+        ("quorate", "put k - --ttl 1h", "input\n"),
+        ("etcdctl", "put k -", "-\n"),
+    ] {
+        run_command(shell.command(line).arg0(program).stdin(File::open(&path).unwrap()));
+        assert_eq!(shell.succeeds("get k --print-value-only"), stored, "{program} {line}");
+    }
+}
+
+#[test]
 fn a_mistake_fails_and_changes_nothing() {
     let shell = Shell::start();
     shell.succeeds("role add app");
@@ -59,6 +76,7 @@ fn a_mistake_fails_and_changes_nothing() {
 
     // Two spaces stand for an unset variable in quotes.
     for (line, code, reason) in [
+        ("put k -", 1, "quorate put KEY -- -"),
         ("send t", 1, "standard input is empty"),
         ("send t -", 1, "standard input is empty"),
         ("send t a -", 2, "must be the only message"),

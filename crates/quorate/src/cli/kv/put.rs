@@ -44,7 +44,7 @@ pub(crate) struct Put {
     #[arg(required_unless_present = "pairs", allow_negative_numbers = true)]
     key: Option<OsString>,
 
-    /// The value; read from standard input if omitted
+    /// The value; read from standard input if omitted, or if it is -
     #[arg(allow_negative_numbers = true)]
     value: Option<OsString>,
 
@@ -80,6 +80,10 @@ impl Put {
             return Err(Failure::new("the key is empty; use a key of at least one byte"));
         }
         let value = match self.value.clone() {
+            Some(value) if argument::names_input(&value) && !session.is_etcdctl => {
+                let advice = "to store a dash, run: quorate put KEY -- -";
+                read_value(session, &key).map_err(|failure| failure.with_advice(advice))?
+            }
             Some(value) => {
                 warn_of_other_syntax(session, &key, &value);
                 argument::bytes(value)

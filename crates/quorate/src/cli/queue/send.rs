@@ -1,6 +1,5 @@
 //! `send`: appends messages to a topic.
 
-use std::env;
 use std::ffi::OsString;
 use std::io::{self, IsTerminal};
 use std::time::Duration;
@@ -84,10 +83,7 @@ impl Send {
 
 /// Returns the messages of the arguments, or the one on standard input.
 fn read_messages(arguments: Vec<OsString>) -> Result<Vec<Bytes>, Failure> {
-    // After `--`, a dash is a message like any other. clap does not say where that was.
-    let has_dash = arguments.iter().any(|argument| argument == "-");
-    let has_escape = env::args_os().any(|argument| argument == "--");
-    let names_input = has_dash && !has_escape;
+    let names_input = arguments.iter().any(|word| argument::names_input(word));
 
     if names_input && arguments.len() > 1 {
         return Err(Failure::usage(
