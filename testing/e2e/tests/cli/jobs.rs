@@ -147,7 +147,7 @@ fn a_job_leaves_its_topic_only_if_its_last_transaction_has_acknowledged_it() {
         let error = job["last_error"].as_str().unwrap();
         assert!(error.contains(cause) && error.contains("quorate ack"), "{script}: {error}");
         assert_eq!(job["delivery_count"], 5, "{script}");
-        shell.succeeds("topic purge t");
+        shell.succeeds("topic purge t --yes");
     }
 }
 
@@ -263,6 +263,36 @@ fn the_first_ctrl_c_lets_the_program_finish_and_the_second_kills_it() {
     assert_eq!(screen.end().code(), Some(130));
     assert_eq!(io::read_to_string(output).unwrap(), "");
     assert_eq!(shell.fields("id"), [2]);
+}
+
+#[test]
+fn a_missing_list_of_ids_purges_nothing_and_an_empty_one_selects_nothing() {
+    let shell = Shell::start();
+    shell.succeeds("send t a b c d");
+    run_command(&mut shell.worker("--until-empty", "exit 65"));
+
+    for line in ["topic purge t", "topic purge t --state dead"] {
+        shell.fails(line, 2, "add --yes");
+    }
+
+    let path = shell.directory.path().join("ids");
+    for (line, ids, code, states) in [
+        ("purge t --yes", "", 0, &["dead"; 4][..]),
+        ("purge t --state dead", "\n", 0, &["dead"; 4]),
+        ("redrive t", "", 0, &["dead"; 4]),
+        ("purge t", "1\nnull\n", 1, &["dead"; 4]),
+        ("redrive t", "2\r\n3\r\n", 0, &["dead", "waiting", "waiting", "dead"]),
+        ("purge t --state dead", "1 2", 0, &["waiting", "waiting", "dead"]),
+    ] {
+        fs::write(&path, ids).unwrap();
+        let mut command = shell.command(&format!("topic {line} --ids -"));
+        let outcome = run_command(command.stdin(File::open(&path).unwrap()));
+
+        assert_eq!(outcome.code, Some(code), "{line}: {outcome:?}");
+        assert_eq!(shell.fields("state"), states, "{line}");
+    }
+
+    assert_eq!(shell.succeeds("topic purge t --yes"), "3\n");
 }
 
 #[test]

@@ -2,6 +2,7 @@
 
 mod deliveries;
 mod exec;
+mod ids;
 mod list;
 mod messages;
 mod plain_take;

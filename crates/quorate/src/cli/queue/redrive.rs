@@ -5,6 +5,7 @@ use indicatif::{ProgressBar, ProgressStyle};
 use quorate_client::Client;
 use quorate_client::message::RedriveResponse;
 
+use super::ids::Ids;
 use super::{MESSAGES_MAX, count_outcome};
 use crate::cli::failure::Failure;
 use crate::cli::output::quantity;
@@ -14,6 +15,7 @@ const EXAMPLES: &str = "\
 Examples:
   quorate peek jobs --state dead -w table     look at a dead letter and its error first
   quorate topic redrive jobs --id 7 --id 9    redrive these messages, if they are dead
+  quorate topic redrive jobs --ids - < file   redrive the listed messages, if there are any
   quorate topic redrive jobs --max 1          redrive the one with the lowest id
   quorate topic redrive jobs                  redrive all; prints their number
 
@@ -29,19 +31,18 @@ pub(crate) struct Redrive {
 
     /// Maximum number of messages [default: all]
     #[arg(long, value_name = "COUNT", value_parser = clap::value_parser!(u64).range(1..))]
+    #[arg(conflicts_with = "Ids")]
     max: Option<u64>,
 
-    /// Redrive only the message with this id; may be repeated
-    #[arg(long = "id", value_name = "ID", conflicts_with = "max")]
-    ids: Vec<u64>,
+    #[command(flatten)]
+    ids: Ids,
 }
 
 impl Redrive {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let RedriveResponse { moved, remaining, .. } = if self.ids.is_empty() {
-            self.redrive_in_batches(&session.client).await?
-        } else {
-            session.client.redrive_ids(self.topic, self.ids).await?
+        let RedriveResponse { moved, remaining, .. } = match self.ids.read()? {
+            Some(ids) => session.client.redrive_ids(self.topic, ids).await?,
+            None => self.redrive_in_batches(&session.client).await?,
         };
 
         session.print(&count_outcome("moved", "MOVED", moved).field("remaining", remaining))

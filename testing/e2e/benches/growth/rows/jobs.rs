@@ -159,7 +159,7 @@ async fn nack_all(lab: &mut Lab) -> Outcome<()> {
 }
 
 async fn purge(lab: &mut Lab) -> Outcome<()> {
-    lab.run(&format!("topic purge {TOPIC} --state dead")).await?;
+    lab.run(&format!("topic purge {TOPIC} --state dead --yes")).await?;
     expect_count(lab.size - topic(lab).await?.dead, lab.size)
 }
 
