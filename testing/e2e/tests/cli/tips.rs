@@ -48,6 +48,7 @@ const INVALID: &[(&str, &str)] = &[
     // An argument too many.
     ("put k two words", "quote a value that has spaces"),
     ("lock l echo hi", "write -- before the program"),
+    ("watch k -- ./reload.sh", "use --exec"),
     ("export out.json", "> FILE"),
     ("take t 5", "use --max 5"),
     ("take t --wait 5", "--wait --timeout 5s"),

@@ -1,17 +1,19 @@
 //! `watch`: prints the changes of keys, or runs a command for each change.
 
-use std::ffi::{OsStr, OsString};
-use std::io::{self, Write};
+mod action;
+mod words;
+
+use std::ffi::OsString;
 use std::os::unix::ffi::OsStrExt;
-use std::process::{Command, Stdio};
 
 use bytes::Bytes;
 use clap::Args;
 use quorate_client::message::{Event, ResponseHeader};
 use quorate_client::{Changes, RangeOptions, WatchOptions};
 use serde::Serialize;
-use tokio::task::spawn_blocking;
 
+use self::action::Action;
+use self::words::{Keys, Target, Words};
 use super::bulk::pairs::Pairs;
 use crate::cli::failure::Failure;
 use crate::cli::output::json::{self, List, Object, Pair, is_default};
@@ -37,23 +39,26 @@ environment has QUORATE_WATCH_EVENT_TYPE (PUT or DELETE), QUORATE_WATCH_REVISION
 and QUORATE_WATCH_VALUE.
 If a key or value has a zero byte or exceeds 64 KiB, its variable is unset.
 
+Under the name etcdctl, a command may follow --, and runs as in etcdctl: see docs/reference/etcd.md.
+
 Exit status: 1 if the next revision has been compacted, if the cluster's revision went back because
 its data was replaced, or if the command fails.";
 
-/// The maximum size of an environment variable. Linux rejects variables of twice this size.
-const VARIABLE_BYTES_MAX: usize = 64 << 10;
-
 /// Print the changes of a key or a range of keys
 #[derive(Args, Debug)]
-#[command(after_help = EXAMPLES)]
+#[command(after_help = EXAMPLES, override_usage = "quorate watch [OPTIONS] <KEY> [END]")]
 pub(crate) struct Watch {
     /// The key, or the start of a range
     #[arg(allow_negative_numbers = true)]
-    key: OsString,
+    key: Option<OsString>,
 
     /// The end of the range (exclusive)
     #[arg(conflicts_with = "prefix", allow_negative_numbers = true)]
     end: Option<OsString>,
+
+    /// The words after `--`, whose meaning depends on the program's name
+    #[arg(last = true, hide = true)]
+    escaped: Vec<OsString>,
 
     /// Watch all keys that begin with KEY; an empty KEY matches every key
     #[arg(long)]
@@ -79,17 +84,14 @@ pub(crate) struct Watch {
 
 impl Watch {
     pub(in crate::cli) async fn run(self, session: &Session) -> Result<(), Failure> {
-        let is_range = self.prefix || self.end.is_some();
-        if self.key.is_empty() && !is_range {
-            return Err(Failure::new("the key is empty; use --prefix to watch all keys"));
-        }
+        let target = self.target(session)?;
+        self.warn_of_mistakes(session, &target);
 
-        self.warn_of_mistakes(session);
-
-        let key = argument::bytes(self.key.clone());
-        let end = kv::range_end(self.end.clone());
+        let reporter = Reporter { session, action: self.action(&target.command)? };
+        let key = argument::bytes(target.key);
+        let end = kv::range_end(target.end);
         let start_revision = if self.initial {
-            self.report_initial(session, &key, &end).await? + 1
+            self.report_initial(&reporter, &key, &end).await? + 1
         } else {
             self.rev
         };
@@ -106,19 +108,53 @@ impl Watch {
         loop {
             let changes = watch.next().await?;
             let fix = format!("resume with --rev {}", changes.revision);
-            self.report(session, changes, &fix).await?;
+            reporter.report(changes, &fix).await?;
         }
     }
 
+    /// Returns the keys to watch, and etcdctl's command.
+    fn target(&self, session: &Session) -> Result<Target, Failure> {
+        let words = Words {
+            keys: Keys { key: self.key.clone(), end: self.end.clone() },
+            escaped: argument::has_escape().then(|| self.escaped.clone()),
+        };
+        let target = if session.is_etcdctl {
+            words.for_etcdctl(Keys::of_environment())?
+        } else {
+            words.for_quorate()?
+        };
+
+        if self.prefix && target.end.is_some() {
+            return Err(Failure::usage("--prefix allows no end of a range; remove one of them"));
+        }
+        if target.key.is_empty() && !self.prefix && target.end.is_none() {
+            return Err(Failure::new("the key is empty; use --prefix to watch all keys"));
+        }
+        Ok(target)
+    }
+
+    /// Returns the command of `--exec`, or else etcdctl's `command`, if there is one.
+    fn action(&self, command: &[OsString]) -> Result<Option<Action>, Failure> {
+        let Some((program, arguments)) = command.split_first() else {
+            return Ok(self.exec.clone().map(Action::Script));
+        };
+        if self.exec.is_some() {
+            return Err(Failure::usage("both --exec and -- name a command; remove one of them"));
+        }
+
+        Ok(Some(Action::Program { program: program.clone(), arguments: arguments.to_vec() }))
+    }
+
     /// Warns of arguments with which the watch would silently wait for the wrong keys.
-    fn warn_of_mistakes(&self, session: &Session) {
-        if argument::is_pattern(&self.key) {
+    fn warn_of_mistakes(&self, session: &Session, target: &Target) {
+        if argument::is_pattern(&target.key) {
             session.warn(argument::PREFIX_ADVICE);
         }
 
+        // etcdctl has no --exec, so this warning applies under its name too.
         let is_one_word = |script: &OsString| !script.as_bytes().contains(&b' ');
-        if self.end.is_some() && self.exec.as_ref().is_some_and(is_one_word) {
-            session.warn(
+        if target.end.is_some() && self.exec.as_ref().is_some_and(is_one_word) {
+            crate::output::warn(
                 "the second key is the end of a range; if it belongs to the command, quote both: \
                  --exec 'echo hi'",
             );
@@ -128,11 +164,11 @@ impl Watch {
     /// Reports each current value as a put, and returns the revision of those values.
     async fn report_initial(
         &self,
-        session: &Session,
+        reporter: &Reporter<'_>,
         key: &Bytes,
         end: &Bytes,
     ) -> Result<i64, Failure> {
-        let client = &session.client;
+        let client = &reporter.session.client;
         let mut pairs = if self.prefix {
             Pairs::of_prefix(client, key, 0)
         } else {
@@ -147,55 +183,29 @@ impl Watch {
         while let Some(pair) = pairs.next().await.map_err(unlisted)? {
             let events = vec![Event { kv: Some(pair), ..Event::default() }];
             let changes = Changes { revision: pairs.revision, events };
-            self.report(session, changes, "repeat the watch with --initial").await?;
+            reporter.report(changes, "repeat the watch with --initial").await?;
         }
         Ok(pairs.revision)
     }
+}
 
-    /// Prints the changes, or runs the command for each. `fix` is the advice after its failure.
-    async fn report(&self, session: &Session, changes: Changes, fix: &str) -> Result<(), Failure> {
-        let Some(script) = &self.exec else { return session.printer.print_or_exit(&changes) };
+/// The receiver of a watch's changes.
+struct Reporter<'a> {
+    session: &'a Session,
+    action: Option<Action>,
+}
 
-        let result = execute_all(script.clone(), changes.events).await;
+impl Reporter<'_> {
+    /// Prints the changes, and runs the command for each. `fix` is the advice after its failure.
+    async fn report(&self, changes: Changes, fix: &str) -> Result<(), Failure> {
+        match self.action {
+            None | Some(Action::Program { .. }) => self.session.printer.print_or_exit(&changes)?,
+            Some(Action::Script(_)) => {}
+        }
+
+        let Some(action) = self.action.clone() else { return Ok(()) };
+        let result = action.run_all(changes.events).await;
         result.map_err(|error| Failure::new(format!("the command failed ({error}); {fix}")))
-    }
-}
-
-/// Runs the script for each event. It uses another thread, so that the connections are polled.
-async fn execute_all(script: OsString, events: Vec<Event>) -> io::Result<()> {
-    spawn_blocking(move || events.into_iter().try_for_each(|event| execute(&script, event))).await?
-}
-
-/// Runs the script for one event, and waits for it. Fails unless it exits with status 0.
-fn execute(script: &OsStr, event: Event) -> io::Result<()> {
-    let kind = event.r#type();
-    let kv = event.kv.unwrap_or_default();
-
-    let mut command = Command::new("sh");
-    command.arg("-c").arg(script).stdin(Stdio::piped());
-    command.env("QUORATE_WATCH_EVENT_TYPE", kind.as_str_name());
-    command.env("QUORATE_WATCH_REVISION", kv.mod_revision.to_string());
-    set_variable(&mut command, "QUORATE_WATCH_KEY", &kv.key);
-    set_variable(&mut command, "QUORATE_WATCH_VALUE", &kv.value);
-    let mut child = command.spawn()?;
-
-    // The command need not read its input, so a failed write is no error. Closing the pipe lets a
-    // command that reads to the end finish.
-    let mut input = child.stdin.take().expect("the input is a pipe");
-    drop(input.write_all(&kv.value));
-    drop(input);
-
-    let status = child.wait()?;
-    if status.success() { Ok(()) } else { Err(io::Error::other(status.to_string())) }
-}
-
-/// Sets a variable of the command. If no variable can hold these bytes, it removes the variable,
-/// so that the command does not see an inherited value.
-fn set_variable(command: &mut Command, name: &str, bytes: &[u8]) {
-    if bytes.len() > VARIABLE_BYTES_MAX || bytes.contains(&0) {
-        command.env_remove(name);
-    } else {
-        command.env(name, OsStr::from_bytes(bytes));
     }
 }
 
