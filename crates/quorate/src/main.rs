@@ -195,10 +195,10 @@ fn run() -> Result<ExitCode> {
     cli::presume_invalid_txn();
 
     let program = line.first().cloned().unwrap_or_default();
-    let mut parser = help::lay_out(without_empty_variables(Arguments::command()));
+    let mut parser = help::lay_out(without_empty_variables(syntax_of(&program)));
     let matches = parser
         .try_get_matches_from_mut(&line)
-        .map_err(|error| advice::explain(error, &Arguments::command(), &line))?;
+        .map_err(|error| advice::explain(error, &syntax_of(&program), &line))?;
     check_locations(&parser, &matches).map_err(Problems::from)?;
     let Arguments { logging, client, command } = Arguments::from_arg_matches(&matches)
         .map_err(|error| error.format(&mut Arguments::command()))?;
@@ -220,6 +220,9 @@ fn run() -> Result<ExitCode> {
             for warning in advice::missing_units(&parser, &matches) {
                 client.warn(&warning);
             }
+            if let Some(warning) = advice::option_inside_command(&matches, &line) {
+                output::warn(&warning);
+            }
 
             let runtime = Builder::new_current_thread().enable_all().build()?;
             Ok(runtime.block_on(cli::run(client, command)))
@@ -229,6 +232,12 @@ fn run() -> Result<ExitCode> {
         Command::Completion { shell } => print_completion(shell),
         Command::Man { directory } => write_man_pages(&directory),
     }
+}
+
+/// Returns the commands as the program accepts them under this name.
+fn syntax_of(program: &OsStr) -> clap::Command {
+    let syntax = Arguments::command();
+    if cli::is_etcdctl(program) { cli::with_etcdctl_syntax(syntax) } else { syntax }
 }
 
 /// Refuses a URL with a password in each argument that names an address or a file. Other arguments

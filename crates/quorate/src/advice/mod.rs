@@ -71,6 +71,31 @@ pub(crate) fn missing_units(command: &Command, matches: &ArgMatches) -> BTreeSet
     warnings
 }
 
+/// Returns a warning if `lock` has taken an option from among the words of its command. That is
+/// etcdctl's rule for a command without `--`, but the option may be meant for the command.
+pub(crate) fn option_inside_command(matches: &ArgMatches, line: &[OsString]) -> Option<String> {
+    let command = matches.subcommand_matches("lock")?.get_raw("command")?;
+
+    // From the end of the line to the command's first word, all other words belong to `lock`.
+    let mut unseen = Vec::from_iter(command);
+    let mut taken = Vec::new();
+    for word in line.iter().rev() {
+        match unseen.last() {
+            None => break,
+            Some(own) if own == word => unseen.truncate(unseen.len() - 1),
+            Some(_) => taken.push(word.to_string_lossy()),
+        }
+    }
+
+    // The option's value may be a password.
+    let option = taken.iter().rfind(|word| *word != "--")?;
+    let flag = option.split('=').next()?;
+    Some(format!(
+        "{flag} applies to the lock, and not to its command; write it before the command, or \
+         pass it on with: lock NAME -- COMMAND"
+    ))
+}
+
 /// A rejected line, and the command that it has tried to run.
 struct Attempt<'a> {
     line: &'a [OsString],

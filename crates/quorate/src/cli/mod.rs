@@ -42,12 +42,13 @@ use quorate_client::Client;
 pub(crate) use cluster::join::{join, peer_urls_at};
 use cluster::{alarm, doctor, events, member, move_leader, probe, status, upgrade, usage};
 pub(crate) use coordination::launcher::launch_if_requested;
+pub(crate) use coordination::lock::with_etcdctl_syntax;
 use coordination::{elect, lease, lock, locks};
 use failure::Failure;
 use kv::bulk::{export, import, revert};
 use kv::{compact, delete, get, put};
 pub(crate) use moment::Moment;
-pub(crate) use options::ClientOptions;
+pub(crate) use options::{ClientOptions, is_etcdctl};
 use options::{WithOptions, WithSubcommand};
 pub(crate) use txn_error::presume_invalid as presume_invalid_txn;
 

@@ -94,7 +94,7 @@ impl ClientOptions {
 
     /// Records the name under which the program was started.
     pub(crate) fn with_program(self, program: &OsStr) -> Self {
-        Self { is_etcdctl: Path::new(program).ends_with("etcdctl"), ..self }
+        Self { is_etcdctl: is_etcdctl(program), ..self }
     }
 
     /// Warns of a likely mistake, like [`Session::warn`].
@@ -156,6 +156,11 @@ impl ClientOptions {
         let list = self.endpoints.clone().or(variable).unwrap_or(ENDPOINTS_DEFAULT.to_owned());
         list.split(',').map(|text| text.trim().to_owned()).collect()
     }
+}
+
+/// Returns whether the program was started under the name `etcdctl`.
+pub(crate) fn is_etcdctl(program: &OsStr) -> bool {
+    Path::new(program).ends_with("etcdctl")
 }
 
 /// Returns the list of endpoints in the environment. Fails if any of its variables is not UTF-8,

@@ -2,6 +2,7 @@
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::ffi::OsStrExt;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use clap::Args;
@@ -28,6 +29,7 @@ Examples:
 
 The command's environment has QUORATE_LOCK_KEY, QUORATE_LOCK_LEASE and QUORATE_LOCK_TOKEN.
 The token is a fencing token: each holder has a greater one than all earlier holders.
+Under the name etcdctl, the command runs as in etcdctl: see docs/reference/etcd.md.
 
 Signals are forwarded to the command and its descendants. If renewals fail, these processes
 receive SIGTERM after 80% of the TTL and SIGKILL after 90%. If the key is deleted, they receive
@@ -181,6 +183,9 @@ impl Lock {
         command.env("QUORATE_LOCK_KEY", OsStr::from_bytes(guard.key()));
         command.env("QUORATE_LOCK_LEASE", lease::format_id(guard.lease().id()));
         command.env("QUORATE_LOCK_TOKEN", guard.token().to_string());
+        if session.is_etcdctl {
+            prepare_as_etcdctl(&mut command, session, guard).await?;
+        }
 
         let processes = ProcessTree::spawn(&mut command, root)?;
         match supervise(processes, guard, signals).await? {
@@ -188,6 +193,29 @@ impl Lock {
             code => Err(Failure::silent(code)),
         }
     }
+}
+
+/// Lets the command of `lock` begin without `--`, as in etcdctl.
+pub(crate) fn with_etcdctl_syntax(program: clap::Command) -> clap::Command {
+    program.mut_subcommand("lock", |lock| lock.mut_arg("command", |command| command.last(false)))
+}
+
+/// Gives the command the variables and the empty input that it gets from etcdctl.
+async fn prepare_as_etcdctl(
+    command: &mut Command,
+    session: &Session,
+    guard: &LockGuard,
+) -> Result<(), Failure> {
+    // Unlike the token, etcdctl's revision includes all that the previous holder has written.
+    let found = session.client.get(guard.key().clone(), RangeOptions::new()).await?;
+    if found.kvs.is_empty() {
+        return Err(lost("lock", Loss::KeyDeleted));
+    }
+
+    command.env("ETCD_LOCK_KEY", OsStr::from_bytes(guard.key()));
+    command.env("ETCD_LOCK_REV", found.header.unwrap_or_default().revision.to_string());
+    command.stdin(Stdio::null());
+    Ok(())
 }
 
 /// Returns the value of the lock's key, by which `quorate locks` shows this process as the holder.

@@ -4,7 +4,7 @@ use std::io::{self, Write};
 use std::os::unix::process::CommandExt;
 use std::process::Command;
 
-use quorate_harness::process::{Process, WAIT_MAX};
+use quorate_harness::process::{Process, WAIT_MAX, run_command};
 use quorate_harness::programs::{program, require_success};
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
@@ -133,6 +133,43 @@ async fn a_key_without_a_lease_is_no_holder_except_for_etcdctl() {
     holder.stdout.wait_for("l/");
     fixture.output("put l/config 1");
     fixture.exits_with(1, "lock l -- true");
+}
+
+#[tokio::test]
+async fn etcdctls_revision_includes_the_writes_of_the_previous_holder() {
+    let fixture = Fixture::start(1).await;
+    let mut holder = fixture.spawn("lock l");
+    holder.stdout.wait_for("l/");
+
+    let script = "\"$0\" get k --print-value-only --rev $ETCD_LOCK_REV";
+    let mut waiter = fixture.command(&format!("lock l -- sh -c '{script}' '{}'", program()));
+    let mut waiter = Process::spawn(waiter.arg0("etcdctl"));
+    fixture.wait_for_count("l/", 2).await;
+    fixture.output("put k written");
+    holder.signal(Signal::TERM);
+
+    assert_exit(&mut waiter, 0);
+    assert_eq!(waiter.stdout.text(), "written\n");
+}
+
+#[tokio::test]
+async fn lock_takes_no_option_from_its_command_in_silence() {
+    let fixture = Fixture::start(1).await;
+
+    for (line, stdout, taken) in [
+        ("lock l echo hi --no-wait", "hi\n", Some("--no-wait")),
+        ("lock l echo -w json hi", "hi\n", Some("-w")),
+        ("lock l echo hi --log-level=error", "hi\n", Some("--log-level")),
+        ("lock l echo -- --ttl", "--ttl\n", None),
+        ("--log-level error lock --ttl 60 l --no-wait echo hi", "hi\n", None),
+        ("--endpoints a:1 --log-level error --hex lock l -- echo --ttl", "--ttl\n", None),
+    ] {
+        let line = line.replace("a:1", &fixture.endpoints[0]);
+        let outcome = run_command(fixture.command(&line).arg0("etcdctl"));
+
+        assert_eq!(outcome.stdout, stdout, "{line}: {outcome:?}");
+        assert_eq!(outcome.stderr.split(' ').nth(1), taken, "{line}: {outcome:?}");
+    }
 }
 
 #[tokio::test]

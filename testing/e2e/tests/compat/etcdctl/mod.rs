@@ -8,6 +8,7 @@ mod cluster;
 mod ctl;
 mod keys;
 mod maintenance;
+mod programs;
 mod tls;
 mod users;
 
