@@ -143,9 +143,10 @@ impl Problem {
         match error {
             ImportError::Spool(error) => error.into(),
             ImportError::Rejected(error) => Self::of_content(ReadError::Store(error)),
-            ImportError::Invalid(_) | ImportError::Missing(_) | ImportError::Gap(_) => {
-                Self::content(error)
-            }
+            ImportError::Invalid(_)
+            | ImportError::Missing(_)
+            | ImportError::Gap(_)
+            | ImportError::MissingLease(_) => Self::content(error),
         }
     }
 

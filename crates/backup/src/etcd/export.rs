@@ -88,6 +88,9 @@ impl<'a> Export<'a> {
             topics.write_to(&mut Parts { writer: &mut writer, count: 0 })?;
             writer.end_bucket(bucket::TOPICS)?;
         }
+        if store.deadlines().next().is_some() {
+            write_deadlines(&mut writer, store)?;
+        }
 
         writer.finish()
     }
@@ -140,14 +143,27 @@ fn write_keys(writer: &mut Writer<impl Write>, store: &Snapshot) -> io::Result<(
 }
 
 fn write_leases(writer: &mut Writer<impl Write>, store: &Snapshot) -> io::Result<()> {
-    // The keys must ascend. As bytes, negative ids follow the positive ones.
-    let positive = store.leases().filter(|(id, _)| 0 < *id);
-    let negative = store.leases().filter(|(id, _)| *id < 0);
-
-    for (id, ttl) in positive.chain(negative) {
+    for (id, ttl) in in_byte_order(|| store.leases()) {
         writer.put(&id.to_be_bytes(), &Lease { id, ttl }.encode_to_vec())?;
     }
     writer.end_bucket(bucket::LEASE)
+}
+
+fn write_deadlines(writer: &mut Writer<impl Write>, store: &Snapshot) -> io::Result<()> {
+    for (id, deadline_ms) in in_byte_order(|| store.deadlines()) {
+        writer.put(&id.to_be_bytes(), &deadline_ms.get().to_be_bytes())?;
+    }
+    writer.end_bucket(bucket::DEADLINES)
+}
+
+/// Reorders leases that are sorted by id for a bucket, whose keys must ascend. As bytes, negative
+/// ids follow the positive ones.
+fn in_byte_order<T, I: Iterator<Item = (i64, T)>>(
+    leases: impl Fn() -> I,
+) -> impl Iterator<Item = (i64, T)> {
+    let positive = leases().filter(|(id, _)| 0 < *id);
+    let negative = leases().filter(|(id, _)| *id < 0);
+    positive.chain(negative)
 }
 
 /// A writer that stores its input as numbered values in the current bucket.

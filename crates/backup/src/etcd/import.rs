@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io::{BufReader, Read, Seek, SeekFrom};
+use std::num::NonZeroU64;
 
 use bytes::Bytes;
 use prost::Message;
@@ -52,7 +53,7 @@ pub(crate) fn read(
     let meta = database.read_meta()?;
     let auth = database.read_auth()?;
     let author = database.read_author()?;
-    let store = database.read_store(&meta, keys)?;
+    let store = database.read_store(&meta, &author, keys)?;
     let topics = database.read_topics()?;
 
     // This comes last, because only now have all known buckets been read.
@@ -96,6 +97,8 @@ struct Author {
     program: String,
     /// The cluster, if that program is quorate.
     info: Option<BackupInfo>,
+    /// True if etcd has served this database, and has not only restored it.
+    has_etcd_run: bool,
 }
 
 /// The buckets of a file. Each method reads some of them.
@@ -187,12 +190,13 @@ impl<R: Read + Seek> Database<R> {
             return decode_source(source);
         }
 
-        let cluster = self.reader.pairs(bucket::CLUSTER)?;
-        let program = match cluster.get(field::CLUSTER_VERSION) {
+        // etcd's first leader records the cluster's version.
+        let version = self.reader.pairs(bucket::CLUSTER)?.remove(field::CLUSTER_VERSION);
+        let program = match &version {
             Some(version) => format!("etcd {}", printable(version)),
             None => "etcd".to_owned(),
         };
-        Ok(Author { program, info: None })
+        Ok(Author { program, info: None, has_etcd_run: version.is_some() })
     }
 
     /// Loads or measures the leases and the keys. Adds a warning for each reason why HashKV will
@@ -200,6 +204,7 @@ impl<R: Read + Seek> Database<R> {
     fn read_store(
         &mut self,
         meta: &BTreeMap<Bytes, Bytes>,
+        author: &Author,
         keys: Keys<'_>,
     ) -> Result<Store, Problem> {
         let compacted = compacted_revision(meta)?;
@@ -208,6 +213,11 @@ impl<R: Read + Seek> Database<R> {
             Keys::Measure(_) => Import::dry_run(compacted),
         };
         self.import_leases(&mut import)?;
+
+        // etcd keeps the deadlines in its database, even if it renews or replaces their leases.
+        if !author.has_etcd_run {
+            self.import_deadlines(&mut import)?;
+        }
         let is_bumped = self.import_keys(&mut import, compacted)?;
 
         // A dry run has kept no keys, so it has no store to finish.
@@ -241,6 +251,15 @@ impl<R: Read + Seek> Database<R> {
             let Lease { id, ttl } = lease.ok_or_else(|| invalid("a lease"))?;
             import.add_lease(id, ttl);
             Ok(())
+        })
+    }
+
+    fn import_deadlines(&mut self, import: &mut Import) -> Result<(), Problem> {
+        self.reader.for_each(bucket::DEADLINES, |key, value| {
+            let id = decode_number(&key).ok_or_else(|| invalid("a lease"))?;
+            let deadline_ms = decode_number(&value).and_then(NonZeroU64::new);
+            let deadline_ms = deadline_ms.ok_or_else(|| invalid("a deadline"))?;
+            import.add_deadline(id.cast_signed(), deadline_ms).map_err(Problem::of_import)
         })
     }
 
@@ -320,7 +339,7 @@ fn decode_source(bytes: Bytes) -> Result<Author, Problem> {
         members: source.members,
         last_included: EntryId::new(Term::new(source.term), Index::new(source.index)),
     };
-    Ok(Author { program: source.written_by, info: Some(info) })
+    Ok(Author { program: source.written_by, info: Some(info), has_etcd_run: false })
 }
 
 /// Returns the revision of the last compaction, or -1 if there was none.

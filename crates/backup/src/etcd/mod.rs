@@ -48,6 +48,9 @@ mod bucket {
     pub(super) const QUORATE: &str = "quorate";
     /// The snapshot of the topics, in numbered parts. etcd ignores it.
     pub(super) const TOPICS: &str = "quorateTopics";
+    /// The deadline of each lease that has one, in milliseconds since 1970. etcd ignores it, and so
+    /// does quorate 0.5, which would refuse a name that begins with [`QUORATE`].
+    pub(super) const DEADLINES: &str = "deadlinesOfQuorate";
 }
 
 /// The keys of single values in the buckets.

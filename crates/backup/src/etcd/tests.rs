@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::Cursor;
 
 use prost::Message;
+use quorate_proto::entry::NewLease;
 use quorate_proto::mvccpb::KeyValue;
 use quorate_store::Store;
 
@@ -80,6 +81,10 @@ fn lease(id: i64, ttl: i64) -> Row {
     row(bucket::LEASE, &id.to_be_bytes(), &Lease { id, ttl }.encode_to_vec())
 }
 
+fn deadline(id: i64, deadline_ms: u64) -> Row {
+    row(bucket::DEADLINES, &id.to_be_bytes(), &deadline_ms.to_be_bytes())
+}
+
 fn compaction(revision: i64) -> Row {
     row(bucket::META, field::COMPACTIONS[1], &RecordKey::first_of(revision).encode())
 }
@@ -110,6 +115,31 @@ fn keys_leases_topics_and_the_source_round_trip() {
 }
 
 #[test]
+fn deadlines_round_trip() {
+    let mut store = store(1);
+    for random in [3, 40, 500] {
+        store.new_lease(NewLease { ttl: 5, random }, Some(1_000 * random)).unwrap();
+    }
+
+    let loaded = load(&export(&store)).unwrap().store.snapshot();
+    let deadlines = Vec::from_iter(loaded.deadlines().map(|(id, time)| (id, time.get())));
+    assert_eq!(deadlines, [(3, 8_000), (40, 45_000), (500, 505_000)]);
+    assert!(loaded.leases().eq(store.snapshot().leases()));
+}
+
+#[test]
+fn deadlines_count_only_until_etcd_has_run() {
+    let member = || row(bucket::MEMBERS, b"1", b"{}");
+    let restored = load_rows(&[lease(7, 1), deadline(7, 5), member()]).unwrap();
+    assert_eq!(restored.store.snapshot().deadlines().count(), 1);
+
+    // etcd may have renewed the lease 7, and has ended the lease 8.
+    let version = row(bucket::CLUSTER, field::CLUSTER_VERSION, b"3.7.0");
+    let served = load_rows(&[lease(7, 1), deadline(7, 5), deadline(8, 5), member(), version]);
+    assert_eq!(served.unwrap().store.snapshot().deadlines().count(), 0);
+}
+
+#[test]
 fn impossible_or_unsupported_content_is_rejected() {
     load_rows(&[put(2, 1), put(3, 2), lease(7, 1)]).unwrap();
 
@@ -123,6 +153,9 @@ fn impossible_or_unsupported_content_is_rejected() {
         (vec![put(2, 1), compaction(i64::MAX)], "is invalid"),
         (vec![lease(7, 0)], "time to live"),
         (vec![lease(0, 1)], "lease id"),
+        (vec![lease(7, 1), deadline(7, 0)], "a deadline is invalid"),
+        (vec![lease(7, 1), deadline(7, u64::MAX)], "a deadline is out of range"),
+        (vec![lease(7, 1), deadline(8, 5)], "has a deadline, but does not exist"),
         (vec![row(bucket::KEY, b"short", b"")], "a revision is invalid"),
         (vec![row(bucket::AUTH, field::AUTH_ENABLED, &[1])], "root or its role is missing"),
         (vec![row(bucket::AUTH, field::AUTH_ENABLED, &[2])], "authEnabled is invalid"),

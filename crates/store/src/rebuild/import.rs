@@ -8,6 +8,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::num::NonZeroU64;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -57,6 +58,9 @@ pub enum ImportError {
     /// A version does not continue the history of its key.
     #[error("the history of the key that changed at revision {0} has a gap")]
     Gap(i64),
+    /// A deadline belongs to no lease.
+    #[error("the lease {0:x} has a deadline, but does not exist")]
+    MissingLease(i64),
     /// The spool has failed.
     #[error("cannot write the values to a temporary file: {0}")]
     Spool(#[from] io::Error),
@@ -118,6 +122,17 @@ impl Import {
                 user: None,
             },
         );
+    }
+
+    /// Gives a lease its deadline, in milliseconds since 1970.
+    ///
+    /// # Errors
+    /// Fails if the lease has not been added.
+    pub fn add_deadline(&mut self, id: i64, deadline_ms: NonZeroU64) -> Result<(), ImportError> {
+        let lease = self.leases.get_mut(&id).ok_or(ImportError::MissingLease(id))?;
+        lease.deadline_ms = Some(deadline_ms);
+        self.hash.deadline(id, deadline_ms.get());
+        Ok(())
     }
 
     /// Adds the next record in revision order. The record may be compacted already, because etcd

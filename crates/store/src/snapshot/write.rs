@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 use std::io::{self, Read, Write};
+use std::num::NonZeroU64;
 use std::ops::ControlFlow;
 use std::sync::Arc;
 
@@ -71,6 +72,12 @@ impl Snapshot {
     /// Returns the id and the time to live of each lease, sorted by id.
     pub fn leases(&self) -> impl Iterator<Item = (i64, i64)> {
         self.leases.iter().map(|(id, lease)| (*id, lease.ttl))
+    }
+
+    /// Returns the id of each lease that has a deadline, and that deadline in milliseconds since
+    /// 1970. They are sorted by id.
+    pub fn deadlines(&self) -> impl Iterator<Item = (i64, NonZeroU64)> {
+        self.leases.iter().filter_map(|(id, lease)| Some((*id, lease.deadline_ms?)))
     }
 
     /// Estimates the number of bytes that [`write_to`](Self::write_to) writes. The estimate is too

@@ -216,6 +216,27 @@ async fn a_history_moves_from_etcd_to_quorate_and_back() {
 }
 
 #[tokio::test]
+#[ignore = "needs etcd, etcdctl and etcdutl"]
+async fn etcd_accepts_deadlines_and_may_end_their_leases() {
+    let tools = Tools::current();
+    let ours = Servers::prepared(1, |_| tools.command(program(), "serve")).await;
+    for key in ["kept", "revoked"] {
+        tools.client(program(), &ours, &format!("put {key} 1 --ttl 1h"));
+    }
+    tools.save(&ours, "ours.db");
+    tools.json(&tools.etcdutl, "snapshot status ours.db");
+
+    // The deadline of this lease stays in etcd's database.
+    let etcd = tools.restore_etcd("ours.db").await;
+    let found: Value = tools.client(program(), &etcd, "get revoked -w json").parse().unwrap();
+    send(&etcd, [revoke(found["kvs"][0]["lease"].as_i64().unwrap())]).await;
+    tools.save(&etcd, "etcd.db");
+
+    let last = tools.restore_quorate(1, "etcd.db").await;
+    assert_eq!(tools.client(program(), &last, "get a z"), "kept\n1\n");
+}
+
+#[tokio::test]
 #[ignore = "needs etcd 3.4 or 3.5"]
 async fn a_history_moves_from_older_releases_and_back() {
     for folder in require_old_etcd() {
