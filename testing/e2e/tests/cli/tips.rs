@@ -4,7 +4,7 @@ use std::fs;
 use std::os::unix::process::CommandExt;
 use std::process::Stdio;
 
-use quorate_harness::process::run_command;
+use quorate_harness::process::{Process, WAIT_MAX, run_command};
 
 use crate::shell::Shell;
 
@@ -128,6 +128,20 @@ fn an_error_shows_what_to_type() {
     let mut lock = shell.command("lock l --");
     let outcome = run_command(lock.arg("echo hi"));
     assert!(outcome.code == Some(127) && outcome.stderr.contains("sh -c"), "{outcome:?}");
+}
+
+#[test]
+fn elect_warns_of_a_value_that_is_written_like_a_program() {
+    let shell = Shell::start();
+
+    for (line, has_warning) in [("a -- ./run", true), ("b -- -x", false), ("-- c host", false)] {
+        let mut candidate = Process::spawn(&mut shell.command(&format!("elect {line}")));
+        candidate.stdout.wait_for("/");
+        candidate.kill();
+        candidate.wait(WAIT_MAX);
+
+        assert_eq!(candidate.stderr.text().contains("quorate lock"), has_warning, "{line}");
+    }
 }
 
 #[test]

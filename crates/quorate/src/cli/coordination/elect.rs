@@ -1,6 +1,7 @@
 //! `elect`: campaigns in an election, or prints its leaders.
 
-use std::ffi::OsString;
+use std::env;
+use std::ffi::{OsStr, OsString};
 
 use bytes::Bytes;
 use clap::Args;
@@ -52,6 +53,7 @@ impl Elect {
         }
 
         if let Some(value) = self.value {
+            warn_of_program(session, &value);
             return campaign(session, &election, argument::bytes(value)).await;
         }
 
@@ -61,6 +63,18 @@ impl Elect {
                 session.printer.print_or_exit(&Holder::Leader(leader))?;
             }
         }
+    }
+}
+
+/// Warns of a value that is written like the command of `lock`: after a `--` that it does not need.
+fn warn_of_program(session: &Session, value: &OsStr) {
+    let follows_escape = Vec::from_iter(env::args_os()).ends_with(&["--".into(), value.into()]);
+
+    if follows_escape && !value.as_encoded_bytes().starts_with(b"-") {
+        session.warn(
+            "the word after -- is published as the leader's value; to run it as a program, use \
+             'quorate lock NAME -- PROGRAM'",
+        );
     }
 }
 
