@@ -4,7 +4,7 @@ use std::fs::{self, File};
 
 use quorate_harness::clients::http::Request;
 use quorate_harness::clients::screen::Screen;
-use quorate_harness::process::run_command;
+use quorate_harness::process::{Process, run_command};
 use serde_json::{Value, json};
 
 use crate::shell::Shell;
@@ -188,6 +188,8 @@ fn only_a_terminal_gets_control_characters_escaped() {
     shell.succeeds(&format!("put {text} {text}"));
     shell.succeeds(&format!("put e/1 {text} --ttl 1h"));
     shell.succeeds(&format!("send t {text} {text}"));
+    let leader = Process::spawn(&mut shell.command(&format!("elect l {text}")));
+    leader.stdout.wait_for(text);
     assert_eq!(shell.succeeds("get e/1 --print-value-only"), format!("{text}\n"));
 
     for line in [
@@ -195,7 +197,7 @@ fn only_a_terminal_gets_control_characters_escaped() {
         "get e/1 --print-value-only",
         "txn --then 'get e/1'",
         "watch e/1 --rev 1",
-        "elect e --listen",
+        "elect l --listen",
         "peek t",
         "take t",
         "take t --raw",
