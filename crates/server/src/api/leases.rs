@@ -14,9 +14,10 @@ use quorate_proto::etcdserverpb::{
 };
 use quorate_proto::lessor::{TimerQuery, TimerState};
 use quorate_replica::sessions::RequestHeader;
+use quorate_state::overdue;
 use quorate_store::{Grantee, Reader, check};
 use tokio::task::coop::consume_budget;
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::common::Error;
 use crate::member::timers::RETRY_PAUSE;
@@ -219,7 +220,12 @@ pub(crate) async fn time_to_live(
 /// cluster's time yet would start the whole time to live again.
 async fn within_deadline(call: &Call, id: i64, ttl: i64) -> Result<i64, Error> {
     let member = &call.member;
-    member.in_time(member.lifecycle.has_time_and_revision.wait()).await?;
+    if member.data.reader.deadline(id).is_none() {
+        return Ok(ttl);
+    }
+
+    // A member with a full disk never finishes its start, and must still answer.
+    timeout(overdue::WAIT_MAX, member.lifecycle.has_time_and_revision.wait()).await.ok();
 
     let remaining = || {
         let deadline = member.data.reader.deadline(id)?;
