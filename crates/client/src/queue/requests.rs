@@ -199,7 +199,11 @@ impl Run<'_> {
 
     /// Logs the jobs whose reports had no effect.
     fn warn_of_ended(&self, unknown: &[u64]) {
-        let topic = &self.worker.topic;
+        let Worker { topic, has_outside_acks, .. } = self.worker;
+        if *has_outside_acks {
+            return;
+        }
+
         for id in self.keeper.ids(unknown) {
             tracing::warn!("the delivery of job {id} of '{topic}' had already ended");
         }

@@ -67,6 +67,8 @@ pub struct Worker {
     pub(super) backoff_min: Duration,
     pub(super) backoff_max: Duration,
     pub(super) stops_when_empty: bool,
+    /// True if another process may acknowledge a job, which the worker cannot see.
+    pub(super) has_outside_acks: bool,
 }
 
 /// The results of the handlers that a [`Worker`] has run.
@@ -102,6 +104,7 @@ impl Worker {
             backoff_min: Self::BACKOFF_MIN_DEFAULT,
             backoff_max: Self::BACKOFF_MAX_DEFAULT,
             stops_when_empty: false,
+            has_outside_acks: false,
         }
     }
 
@@ -146,6 +149,14 @@ impl Worker {
     #[must_use]
     pub fn until_empty(self) -> Self {
         Self { stops_when_empty: true, ..self }
+    }
+
+    /// Declares that a handler's own process may acknowledge its job, as under `take --exec`. A
+    /// delivery that has ended before the worker's acknowledgement is then no cause for a warning.
+    #[doc(hidden)]
+    #[must_use]
+    pub fn with_outside_acks(self) -> Self {
+        Self { has_outside_acks: true, ..self }
     }
 
     /// Runs jobs forever, or [until the topic is empty](Self::until_empty).

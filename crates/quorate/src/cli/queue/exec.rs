@@ -113,7 +113,8 @@ impl Exec {
             .concurrency(self.concurrency.map_or(1, usize::from))
             .ack_within(ack_within.unwrap_or(Worker::ACK_WITHIN_DEFAULT))
             .job_timeout(self.job_timeout.unwrap_or(Worker::JOB_TIMEOUT_DEFAULT))
-            .backoff(backoff_min, backoff_max);
+            .backoff(backoff_min, backoff_max)
+            .with_outside_acks();
         if self.until_empty { worker.until_empty() } else { worker }
     }
 }
