@@ -81,7 +81,7 @@ class Model:
             if body["if"]:
                 return {"succeeded": False}
             del self.running[body["ack"][0]["delivery"]]
-            return {"succeeded": True, "revision": 2}
+            return {"succeeded": True, "revision": 2, "results": []}
 
         if route in ("POST /ack", "POST /nack"):
             for number in body["deliveries"]:

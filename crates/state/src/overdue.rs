@@ -1,7 +1,7 @@
 //! The requests that wait for the expiry of their keys (`docs/using/keys.md#leases`).
 //!
 //! A key stays until the leader has ended its lease through the log. After an outage, the waiting
-//! requests would overtake that entry, and a client would accept a login code that has long expired.
+//! requests would overtake that entry, and a client would accept a long expired login code.
 //!
 //! **Invariant:** no key is hidden. A request only starts later, so all answers stay linearizable.
 

@@ -144,9 +144,12 @@ async fn no_request_that_has_waited_for_an_election_sees_an_overdue_key() {
     write_keys(&cluster).await;
 
     let leader = cluster.leader().await;
-    for number in 0..3 {
-        cluster.members[number].server().set_isolated(true);
-    }
+    let set_isolated = |is_isolated| {
+        for member in &cluster.members {
+            member.server().set_isolated(is_isolated);
+        }
+    };
+    set_isolated(true);
     sleep(Duration::from_secs(40)).await;
 
     let member = &cluster.members[(leader + 1) % 3];
@@ -159,9 +162,7 @@ async fn no_request_that_has_waited_for_an_election_sees_an_overdue_key() {
     ];
     let heal = async {
         sleep(Duration::from_secs(1)).await;
-        for number in 0..3 {
-            cluster.members[number].server().set_isolated(false);
-        }
+        set_isolated(false);
     };
     let (answers, ()) = tokio::join!(join_all(requests.iter().map(|it| member.send(it))), heal);
 

@@ -12,7 +12,7 @@ fn an_increment_prints_the_sum_or_the_cause_of_its_failure() {
     assert_eq!(shell.succeeds("increment n -5"), "-4\n");
 
     // Unlike etcdctl's fields, the sum is also present if it is zero.
-    let zero = shell.json("increment n 4 --ttl 1h");
+    let zero = shell.json("increment n 4");
     assert_eq!([&zero["value"], &zero["lease"]], [&json!(0), &json!(null)]);
 
     shell.succeeds("put name Ada");

@@ -99,7 +99,7 @@ impl Interface {
             ),
             Self::SendArgument => run("send t --", Some(typed), ""),
             Self::SendInput => run("send t", None, typed),
-            Self::TxnSend => run("txn --send t", Some(typed), ""),
+            Self::TxnSend => run("txn --if-missing none --send t", Some(typed), ""),
             Self::Append => execute(format!("APPEND t {typed}")),
         }
     }

@@ -53,9 +53,8 @@ async fn keys_end_with_their_lease() {
     expect(member, &format!("PUT /kv/a?lease={id}"), VALUE, 404).await;
     expect(member, &format!("POST /lock/l?lease={id}"), None, 404).await;
 
-    // The shortest lease lasts 1.5 election timeouts, rounded up to 2 seconds.
     expect(member, "PUT /kv?ttl=1", Some(r#"{"c":1,"d":2}"#), 200).await;
-    sleep(Duration::from_millis(1_900)).await;
+    sleep(Duration::from_millis(900)).await;
     expect(member, "GET /kv/c", None, 200).await;
     sleep(Duration::from_millis(300)).await;
     expect(member, "GET /kv/c", None, 404).await;

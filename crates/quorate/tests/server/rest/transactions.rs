@@ -169,7 +169,7 @@ async fn a_sale_is_one_request_that_counts_stores_and_sends() {
         })
     };
     let refusal = send_line(member, &format!("POST /txn {}", sale("name"))).await;
-    assert_eq!((refusal.status, &refusal.json()["kind"]), (409, &json!("NotAnInteger")));
+    assert!(refusal.status == 409 && refusal.body.contains("not a decimal"), "{refusal:?}");
 
     let results = json!([{}, {"value": 5}]);
     let expected = json!({"succeeded": true, "revision": 3, "results": results, "ids": [1]});

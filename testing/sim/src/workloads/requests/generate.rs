@@ -338,7 +338,7 @@ impl Draw<'_> {
         ExpiringPut { key, value, ttl: self.ttl_in_txn(), prev_kv: self.one_in(2) }
     }
 
-    /// Returns one of few times to live, so that operations share a lease, or rarely an invalid one.
+    /// Returns one of few times to live, so that keys share a lease, or rarely an invalid one.
     fn ttl_in_txn(&mut self) -> i64 {
         match self.random.below(60) {
             0 => -self.below(2),
