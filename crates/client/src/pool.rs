@@ -333,7 +333,9 @@ mod tests {
 
     #[test]
     fn a_discovered_url_receives_no_credentials_in_clear_text() {
-        let tls = Tls::load(TlsConfig { insecure_skip_verify: true, ..TlsConfig::default() });
+        let mut config = TlsConfig::default();
+        config.insecure_skip_verify = true;
+        let tls = Tls::load(config);
         let plain = Options::new();
         let secure = Options::new().tls(tls.unwrap());
         let url = |options: Options, url: &str| {

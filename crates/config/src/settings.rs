@@ -9,8 +9,9 @@ use std::str::FromStr;
 use std::time::Duration;
 
 use clap::{Args, ValueEnum};
+use quorate_node::Timing;
+use quorate_node::internal::SnapshotPolicy;
 use quorate_node::internal::{NodeSettings, UpgradePolicy};
-use quorate_node::{SnapshotPolicy, Timing};
 use quorate_server::{
     AuthConfig, AutoCompaction, BACKUP_RETENTION_DEFAULT, ClientSettings, Limits, ListenerSettings,
     MemberSettings, Password, StartSettings,

@@ -2,7 +2,7 @@
 
 use std::io;
 
-use quorate_raft::Index;
+use quorate_raft::{Index, MemberLabel};
 
 use crate::options::Identity;
 
@@ -105,18 +105,20 @@ impl OpenError {
 
 /// Describes the difference between two identities, and its fix.
 fn describe_owner(found: Identity, expected: Identity) -> String {
-    let Identity { cluster, member, .. } = found;
-    if cluster == expected.cluster && member == expected.member {
+    let cluster = found.cluster;
+    let member = MemberLabel(found.member);
+    if cluster == expected.cluster && found.member == expected.member {
         return format!(
-            "belongs to another data directory of member {member:x}; do not mix the files of two \
+            "belongs to another data directory of member {member}; do not mix the files of two \
              directories, and use only the one with which the member last ran"
         );
     }
 
     format!(
-        "belongs to member {member:x} of cluster {cluster:x}, not to member {:x} of cluster {:x}; \
+        "belongs to member {member} of cluster {cluster:x}, not to member {} of cluster {:x}; \
          correct the configured directory or identity",
-        expected.member, expected.cluster
+        MemberLabel(expected.member),
+        expected.cluster
     )
 }
 

@@ -99,7 +99,6 @@ measurement!(
     |node| node,
     node.propose(1_u64.to_be_bytes().to_vec())
 );
-measurement!(typed, start(Counter::default()), |node| node, node.propose(1));
 measurement!(client, start(Counter::default()), |node| node.client(), node.propose(1));
 
 /// Returns the result of openraft with the better of one and two server threads.
@@ -121,14 +120,13 @@ fn run(measurement: impl Future<Output = Result<f64>>) -> Result<f64> {
 }
 
 fn main() -> Result<()> {
-    println!("| clients | `RawNode` | `Node` | `Client` | openraft |\n|--:|--:|--:|--:|--:|");
+    println!("| clients | `RawNode` | `Client` | openraft |\n|--:|--:|--:|--:|");
     for (clients, commands) in LOADS {
-        let mut columns = [const { Vec::new() }; 4];
+        let mut columns = [const { Vec::new() }; 3];
         for _ in 0..ROUNDS {
             columns[0].push(run(raw(clients, commands))?);
-            columns[1].push(run(typed(clients, commands))?);
-            columns[2].push(run(client(clients, commands))?);
-            columns[3].push(openraft(clients, commands)?);
+            columns[1].push(run(client(clients, commands))?);
+            columns[2].push(openraft(clients, commands)?);
         }
         let medians = columns.map(|mut column| {
             column.sort_by(f64::total_cmp);

@@ -3,23 +3,28 @@
 use std::mem;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_log::Identity;
-use quorate_raft::{LeaseConfig, NodeId};
+use quorate_raft::NodeId;
 use quorate_replica::sessions::Sessions;
 use quorate_replica::typed::{StateMachine, Typed};
-use quorate_replica::{RawStateMachine, SnapshotPolicy, UpgradePolicy};
+use quorate_replica::{RawStateMachine, UpgradePolicy};
 use quorate_tls::Tls;
 
 use crate::config::{Bootstrap, NodeConfig, NodeSettings};
+use crate::driver::Machine;
 use crate::error::StartError;
 use crate::handle::RawNode;
 use crate::handle::backup_file::{self, BackupError, RestoreTarget};
+use crate::handle::lifeline::wait_for_predecessors;
 use crate::ids::new_directory_id;
 use crate::platform::Platform;
+use crate::policies::{LeaseConfig, SnapshotPolicy};
 use crate::settings::{ConfigError, Names, Peer, Timing, check_address, peer_url};
-use crate::{Node, SharedPort, start};
+use crate::start::{self, Starting};
+use crate::{Node, SharedPort};
 
 /// The settings of a node. Finish them with [`Self::start`].
 ///
@@ -251,7 +256,7 @@ impl NodeBuilder {
 
         if self.own_member().is_none() {
             let ids: Vec<_> = self.members.iter().map(|member| member.id.to_string()).collect();
-            return Err(ConfigError::NotAMember { id: self.id, known: ids.join(", ") });
+            return Err(ConfigError::NotAMember { id: self.id.value(), known: ids.join(", ") });
         }
 
         self.timing.check()
@@ -313,8 +318,12 @@ impl NodeBuilder {
     /// Opens or creates the log and starts the member. `machine` must be in its initial state,
     /// because the log is replayed into it. Only an [`OnDisk`](crate::OnDisk) state keeps its data.
     ///
-    /// Call this in the Tokio runtime whose tasks use the node. It returns without waiting for a
-    /// leader; requests wait instead.
+    /// The call returns without waiting for a leader; requests wait instead. It does wait for a
+    /// dropped member of this process that still holds the directory or the address. If its own
+    /// future is dropped, nothing keeps running.
+    ///
+    /// The member has its own threads, and may outlive the current runtime. Its replies are
+    /// cheapest for the tasks of that runtime.
     ///
     /// # Errors
     /// Fails if the settings are invalid or the address is in use. Also fails if the data directory
@@ -329,20 +338,30 @@ impl NodeBuilder {
     ) -> Result<Node<M>, StartError> {
         let raw = self.start_machine(Sessions::new(machine)).await?;
         raw.begin_catching_up();
-        Ok(Node { raw })
+        Ok(Node { raw, sessions: Arc::default() })
     }
 
     /// Like [`Self::start`], for a state machine that applies batches of bytes.
-    pub(crate) async fn start_machine<M>(mut self, machine: M) -> Result<RawNode<M>, StartError>
+    pub(crate) async fn start_machine<M>(self, machine: M) -> Result<RawNode<M>, StartError>
     where
         M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
     {
+        self.start_any(Machine::new(machine)).await.map(RawNode::new)
+    }
+
+    fn start_any(self, machine: Machine) -> Starting {
+        Box::pin(async { start::open_any(self.prepare().await?, machine).await })
+    }
+
+    /// Binds the peer port, and returns the configuration that opens the log.
+    async fn prepare(mut self) -> Result<NodeConfig, StartError> {
         // Keep the settings that `NodeConfig` has no fields for, because `into_config` consumes the
         // builder.
         let listen = mem::replace(&mut self.listen, Listen::Own);
         let own_address = self.own_member().map(|member| member.address.clone());
         let name = self.cluster.clone();
         let mut config = self.into_config()?;
+        wait_for_predecessors(&config).await;
 
         if let Listen::Shared(port) = &listen {
             config.shared_port = Some(port.clone());
@@ -358,8 +377,7 @@ impl NodeBuilder {
             }
         }
 
-        let config = start::of_library(config, name).await?;
-        start::open(config, machine).await
+        start::of_library(config, name).await
     }
 
     /// Returns the configuration of a founder without listeners. Fails if the settings are invalid.
@@ -376,10 +394,10 @@ impl NodeBuilder {
             tls: self.tls,
             skip_client_san_verification: self.skip_client_san_verification,
             timing: self.timing,
-            snapshots: self.snapshots,
+            snapshots: self.snapshots.into_internal(),
             upgrades: self.upgrades,
             leader_priority: self.leader_priority,
-            lease: self.lease,
+            lease: self.lease.map(LeaseConfig::into_internal),
             ..NodeSettings::default()
         };
 
@@ -407,15 +425,15 @@ fn check_member(member: &InitialMember, earlier: &[InitialMember]) -> Result<(),
         return Err(ConfigError::IdZero);
     }
     if earlier.iter().any(|other| other.id == member.id) {
-        return Err(ConfigError::DuplicateId { id: member.id });
+        return Err(ConfigError::DuplicateId { id: member.id.value() });
     }
 
     check_address(&member.address)?;
     if let Some(other) = earlier.iter().find(|other| other.address == member.address) {
         return Err(ConfigError::DuplicateAddress {
             address: member.address.clone(),
-            first: other.id,
-            second: member.id,
+            first: other.id.value(),
+            second: member.id.value(),
         });
     }
 
@@ -469,7 +487,7 @@ mod tests {
     fn two_members_cannot_share_an_id() {
         let error = rejection(1, &[(1, "h:1"), (1, "h:2")]);
 
-        assert_eq!(error, ConfigError::DuplicateId { id: NodeId::new(1) });
+        assert_eq!(error, ConfigError::DuplicateId { id: 1 });
     }
 
     #[test]
@@ -477,7 +495,7 @@ mod tests {
         let error = rejection(3, &[(1, "h:1"), (2, "h:2")]);
 
         let known = "1, 2".to_owned();
-        assert_eq!(error, ConfigError::NotAMember { id: NodeId::new(3), known });
+        assert_eq!(error, ConfigError::NotAMember { id: 3, known });
     }
 
     #[test]

@@ -210,7 +210,7 @@ impl NodeConfig {
         for peer in &self.peers {
             let is_new = seen.insert(peer.id);
             if !is_new {
-                return Err(ConfigError::DuplicateId { id: peer.id });
+                return Err(ConfigError::DuplicateId { id: peer.id.value() });
             }
             check_urls(peer.id, &peer.urls)?;
         }
@@ -268,14 +268,14 @@ mod tests {
     fn a_peer_may_not_have_the_id_of_the_member() {
         let result = check(1, vec![peer(1, &["http://h:1"])]);
 
-        assert_eq!(result, Err(ConfigError::DuplicateId { id: NodeId::new(1) }));
+        assert_eq!(result, Err(ConfigError::DuplicateId { id: 1 }));
     }
 
     #[test]
     fn a_peer_needs_a_url() {
         let result = check(1, vec![peer(2, &[])]);
 
-        assert_eq!(result, Err(ConfigError::Unreachable { id: NodeId::new(2) }));
+        assert_eq!(result, Err(ConfigError::Unreachable { id: 2 }));
     }
 
     #[test]

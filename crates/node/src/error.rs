@@ -5,10 +5,10 @@ use std::ops::Deref;
 use std::path::Path;
 use std::sync::Arc;
 
-use quorate_raft::{EntryId, Membership, NodeId, TransferError};
-use quorate_replica::{EnqueueError, Fatal, OpenError, Precedence, Version};
+use quorate_raft::{EntryId, MemberLabel, Membership, NodeId};
+use quorate_replica::{EnqueueError, Fatal, Precedence, Version};
 
-use crate::settings::{COMMAND_BYTES_MAX, ConfigError};
+use crate::settings::{BATCH_COMMANDS_MAX, COMMAND_BYTES_MAX, ConfigError};
 
 /// The reason why a request failed.
 ///
@@ -16,6 +16,7 @@ use crate::settings::{COMMAND_BYTES_MAX, ConfigError};
 /// [`Error::ReplyLost`], an earlier attempt was applied. After any other error, the command is
 /// never applied.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// The command was rejected; it will not be applied.
     #[error(transparent)]
@@ -34,8 +35,11 @@ pub enum Error {
         /// The size of the command.
         bytes: usize,
     },
-    /// The command cannot be encoded and decoded again with serde; it will not be applied.
-    #[error("cannot encode and decode the command ({0}); change its type")]
+    /// A call has more than [`BATCH_COMMANDS_MAX`] commands; none of them will be applied.
+    #[error("a call has too many commands; propose at most {BATCH_COMMANDS_MAX} at once")]
+    TooMany,
+    /// serde would not bring the command back as it is; it will not be applied.
+    #[error("cannot encode and decode the command: {0}")]
     Encoding(String),
     /// The cluster version is too low for the command; it will not be applied.
     #[error(
@@ -48,7 +52,8 @@ pub enum Error {
         /// The cluster version.
         current: Version,
     },
-    /// An earlier attempt applied the command. Its reply exceeded 1 MiB, or was evicted.
+    /// An earlier attempt applied the command. Its reply exceeded 1 MiB, was evicted, or would not
+    /// have come back from serde as it was.
     #[error("the command was applied, but its reply was not kept; read the state instead")]
     ReplyLost,
     /// The node has stopped. The command may still be applied.
@@ -58,14 +63,16 @@ pub enum Error {
 
 /// The reason why a leadership transfer failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum LeadershipTransferError {
     /// The transfer was not started.
     #[error(transparent)]
     Rejected(#[from] TransferError),
     /// The target did not become leader within an election timeout, or another member was elected.
     #[error(
-        "member {to:x} did not take over in time; check that it is running and reachable, then try \
-         again"
+        "member {} did not take over in time; check that it is running and reachable, then try \
+         again",
+        MemberLabel(*to)
     )]
     NotElected {
         /// The target of the transfer.
@@ -76,9 +83,55 @@ pub enum LeadershipTransferError {
     Stopped,
 }
 
+/// The reason why a leadership transfer was not started.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum TransferError {
+    /// This member is not the leader.
+    #[error("{}", leader.map_or_else(
+        || "no leader is known; retry later or on another member".to_owned(),
+        |leader| format!("this member is not the leader; ask member {}", MemberLabel(leader)),
+    ))]
+    NotLeader {
+        /// The leader of the current term, if known.
+        leader: Option<u64>,
+    },
+    /// The requested successor is not a voter of this cluster.
+    #[error("the transfer target is not a voting member")]
+    NotAVoter,
+    /// The requested successor cannot serve clients.
+    #[error("the transfer target cannot serve clients; check its status, or choose another")]
+    Impaired,
+    /// No other voter has responded recently.
+    #[error("no other voting member has responded recently")]
+    NoSuccessor,
+    /// A transfer to another member is already in progress.
+    #[error("leadership is already being transferred to member {}; retry later", MemberLabel(*to))]
+    InProgress {
+        /// The successor in that transfer.
+        to: u64,
+    },
+}
+
+impl TransferError {
+    /// Converts the core's error, whose ids also name a data directory.
+    pub(crate) fn of_core(error: quorate_raft::TransferError) -> Self {
+        use quorate_raft::TransferError as Core;
+
+        match error {
+            Core::NotLeader { leader } => Self::NotLeader { leader: leader.map(NodeId::value) },
+            Core::NotAVoter => Self::NotAVoter,
+            Core::Impaired => Self::Impaired,
+            Core::NoSuccessor => Self::NoSuccessor,
+            Core::InProgress { to } => Self::InProgress { to: to.value() },
+        }
+    }
+}
+
 /// The reason why a node failed to start. `Debug` prints the same text as `Display`, so that the
 /// advice is shown when `main` returns this error.
 #[derive(thiserror::Error)]
+#[non_exhaustive]
 pub enum StartError {
     /// The configuration is invalid; nothing was written.
     #[error(transparent)]
@@ -100,7 +153,7 @@ pub enum StartError {
     /// Another member should force the new cluster.
     #[error(transparent)]
     Force(#[from] ForceError),
-    /// The replica could not be opened.
+    /// The data directory has a log or a state that cannot be opened.
     #[error(transparent)]
     Open(#[from] OpenError),
     /// The data directory has data, but no identity; nothing was written.
@@ -155,14 +208,36 @@ impl StartError {
     }
 }
 
+#[doc(hidden)]
+impl From<quorate_replica::OpenError> for StartError {
+    fn from(error: quorate_replica::OpenError) -> Self {
+        Self::Open(OpenError(error))
+    }
+}
+
 impl fmt::Debug for StartError {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         fmt::Display::fmt(self, f)
     }
 }
 
+/// The reason why a log or a state cannot be opened. Its text has the cause and the fix.
+#[derive(Debug, thiserror::Error)]
+#[error(transparent)]
+pub struct OpenError(quorate_replica::OpenError);
+
+impl OpenError {
+    /// Returns the replica's error.
+    #[doc(hidden)]
+    #[must_use]
+    pub const fn of_replica(&self) -> &quorate_replica::OpenError {
+        &self.0
+    }
+}
+
 /// The reason why a member cannot join.
 #[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
 pub enum JoinError {
     /// No member responded.
     #[error("no cluster member responded ({reason}); specify the peer URL of a running member")]
@@ -191,11 +266,14 @@ pub enum JoinError {
     },
 }
 
-/// The refusal to force a new cluster, because another member should continue instead.
+/// The refusal to force a new cluster, because another member should continue instead. Its text
+/// has the cause and the fix.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot force a new cluster: {}", self.explanation())]
+#[non_exhaustive]
 pub enum ForceError {
     /// A reachable member takes precedence.
+    #[doc(hidden)]
     Outranked {
         /// The reason.
         precedence: Precedence,
@@ -207,6 +285,7 @@ pub enum ForceError {
         own_last: EntryId,
     },
     /// The setting remains from an earlier start, and the only other voter has continued alone.
+    #[doc(hidden)]
     LeftBehind,
 }
 
@@ -250,6 +329,7 @@ impl ForceError {
 
 /// The reason why a node stopped.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Halted {
     /// The application stopped the node.
     #[error("the member was stopped")]

@@ -3,18 +3,19 @@
 
 pub use quorate_log::EntryKind;
 pub use quorate_net::Listener;
-pub use quorate_raft::{Index, Membership, NodeId, ReplicationState, Term};
+pub use quorate_raft::{
+    Index, LeaseConfig, MemberLabel, Membership, NodeId, ReplicationState, Term,
+};
 use quorate_replica::sessions::Sessions;
 use quorate_replica::typed::Typed;
 pub use quorate_replica::{
     Availability, Command, Impairment, Members, OpenError, RawStateMachine, ReplyMode,
-    UnsupportedVersion, UpgradePolicy,
+    SnapshotPolicy, UnsupportedVersion, UpgradePolicy,
 };
 
 pub use crate::config::{Bootstrap, NodeConfig, NodeSettings};
 pub use crate::driver::priority::probe_priorities;
 pub use crate::driver::timeline::Stages;
-pub use crate::error::{ForceError, JoinError};
 pub use crate::handle::RawNode;
 pub use crate::ids::{new_directory_id, random_bytes};
 pub use crate::membership::change::Change;

@@ -9,8 +9,8 @@
 //! - **At most once.** A command is applied at most once, even across leader changes. If the
 //!   proposing member stops first, the outcome is unknown ([`Error::Stopped`]). With
 //!   [`Client::propose_with_key`], the caller can safely retry at any member.
-//! - **Linearizable.** [`Node::propose`] and [`Node::read`] are linearizable. [`Node::stale_read`]
-//!   trades freshness for availability.
+//! - **Linearizable.** [`Client::propose`] and [`Client::read`] are linearizable.
+//!   [`Node::stale_read`] trades freshness for availability.
 //! - **At any member.** Every member accepts commands and reads, not only the leader.
 //!
 //! # Limits
@@ -27,8 +27,9 @@
 //! # Compatibility
 //!
 //! Semantic versioning covers everything in this documentation, and before 1.0 a minor release may
-//! break it. A new error variant, a new required method and a higher `rust-version` count as
-//! breaking changes. The crates below this one, such as `quorate-raft`, promise no stability.
+//! break it. A new required method and a higher `rust-version` count as breaking changes. A new
+//! variant of an error or a new field of a setting does not. The crates below this one, such as
+//! `quorate-raft`, promise no stability beyond the names that this crate exports.
 //!
 //! # Internals
 //!
@@ -55,6 +56,7 @@ mod log_texts;
 mod membership;
 mod metrics;
 mod platform;
+mod policies;
 mod settings;
 mod start;
 mod status;
@@ -65,18 +67,24 @@ mod transport;
 
 pub use builder::NodeBuilder;
 pub use bytes::Bytes;
-pub use error::{Error, FatalError, Halted, LeadershipTransferError, StartError};
+pub use error::{
+    Error, FatalError, ForceError, Halted, JoinError, LeadershipTransferError, OpenError,
+    StartError, TransferError,
+};
 pub use handle::MemberInfo;
 pub use handle::backup_file::BackupError;
-pub use handle::client::Client;
+pub use handle::client::{Applied, Client};
 pub use handle::typed::Node;
 pub use membership::change::{ChangeError, ChangeErrorKind};
 pub use metrics::{Histogram, Row as Metric, Sample};
-pub use quorate_raft::{LeaseConfig, MemberKind, RoleName, TransferError};
-pub use quorate_replica::typed::{OnDisk, OnDiskStateMachine, Record, Snapshot, StateMachine};
-pub use quorate_replica::{EnqueueError, Release, SnapshotPolicy, Upgrade, Version, WriteSnapshot};
+pub use policies::{LeaseConfig, SnapshotPolicy};
+pub use quorate_raft::{MemberKind, RoleName};
+pub use quorate_replica::typed::{
+    OnDisk, OnDiskStateMachine, Position, Record, Snapshot, StateMachine,
+};
+pub use quorate_replica::{EnqueueError, Release, Upgrade, Version, WriteSnapshot};
 pub use quorate_tls::{Error as TlsError, Tls, TlsConfig, Version as TlsVersion};
-pub use settings::{COMMAND_BYTES_MAX, ConfigError, Timing};
+pub use settings::{BATCH_COMMANDS_MAX, COMMAND_BYTES_MAX, ConfigError, Timing};
 pub use status::{Leadership, NodeStatus};
 pub use transport::SharedPort;
 pub use transport::calls::{CallError, PeerCall};

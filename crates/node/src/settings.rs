@@ -6,11 +6,14 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_net::Url;
-use quorate_raft::NodeId;
+use quorate_raft::{MemberLabel, NodeId};
 
 /// The maximum size of a command. Heartbeats can be delayed behind a command, so handling a command
 /// must take far less than an election timeout.
 pub const COMMAND_BYTES_MAX: usize = 16 * 1024 * 1024;
+
+/// The maximum number of commands in one call of [`Client::propose_many`](crate::Client).
+pub const BATCH_COMMANDS_MAX: usize = 1024;
 
 /// The minimum size of the secret of a [`crate::SharedPort`].
 pub(crate) const SECRET_BYTES_MIN: usize = 16;
@@ -26,6 +29,7 @@ pub struct Peer {
 
 /// The timers of Raft (§5.2, §9.3 of the paper).
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Timing {
     /// The time between heartbeats. It must be at most a third of the election timeout.
     pub heartbeat_interval: Duration,
@@ -97,7 +101,7 @@ impl Timing {
 /// Validates the peer URLs of a member.
 pub(crate) fn check_urls(id: NodeId, urls: &[String]) -> Result<(), ConfigError> {
     if urls.is_empty() {
-        return Err(ConfigError::Unreachable { id });
+        return Err(ConfigError::Unreachable { id: id.value() });
     }
 
     for url in urls {
@@ -158,18 +162,19 @@ fn check_host_and_port(address: &str) -> Result<(), &'static str> {
 
 /// An invalid configuration. Nothing was written or started.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum ConfigError {
     /// The cluster knows the member at this address by another id.
     #[error(
-        "the cluster knows this member as {:x}, not as {:x}; start it with the id that it was \
+        "the cluster knows this member as {}, not as {}; start it with the id that it was \
          added with",
-        found.value(), id.value()
+        MemberLabel(*found), MemberLabel(*id)
     )]
     OtherMember {
         /// The id in the settings.
-        id: NodeId,
+        id: u64,
         /// The id in the cluster's membership.
-        found: NodeId,
+        found: u64,
     },
     /// The member list is empty.
     #[error(
@@ -183,7 +188,7 @@ pub enum ConfigError {
     #[error("two members have the id {id}; each member needs a unique id")]
     DuplicateId {
         /// The id.
-        id: NodeId,
+        id: u64,
     },
     /// Two members have the same address.
     #[error(
@@ -193,15 +198,15 @@ pub enum ConfigError {
         /// The address.
         address: String,
         /// The first member with this address.
-        first: NodeId,
+        first: u64,
         /// The second member with this address.
-        second: NodeId,
+        second: u64,
     },
     /// This member is not in the member list.
     #[error("member {id} is not in the member list ({known}); add it, or start one of these")]
     NotAMember {
         /// The id.
-        id: NodeId,
+        id: u64,
         /// The ids in the member list.
         known: String,
     },
@@ -219,7 +224,7 @@ pub enum ConfigError {
     #[error("member {id} has no URL; specify at least one peer URL")]
     Unreachable {
         /// The member id.
-        id: NodeId,
+        id: u64,
     },
     /// This member has a TLS listener, but no TLS settings.
     #[error("an https:// peer URL needs TLS; specify a peer certificate, its key and the CA")]
@@ -268,7 +273,7 @@ pub enum ConfigError {
 type Lookup = dyn Fn(NodeId) -> Option<String> + Send + Sync;
 
 /// A lookup of member names, so that log messages show `peer=n2` instead of an id. A member without
-/// a name is shown by its id in hexadecimal.
+/// a name is shown by its id.
 #[derive(Clone, Default)]
 pub struct Names {
     lookup: Option<Arc<Lookup>>,
@@ -299,7 +304,7 @@ impl Names {
     #[must_use]
     pub fn of(&self, id: NodeId) -> String {
         let name = self.find(id).or_else(|| self.initial_name(id));
-        name.unwrap_or_else(|| format!("{:x}", id.value()))
+        name.unwrap_or_else(|| id.label().to_string())
     }
 
     /// Returns the name that a member's certificate must have. Returns `None` if the name is
@@ -388,7 +393,7 @@ mod tests {
 
         assert_eq!(names.of(NodeId::new(1)), "n1");
         assert_eq!(names.of(NodeId::new(2)), "2", "an empty name counts as missing");
-        assert_eq!(names.of(NodeId::new(0x1f)), "1f", "the id is hexadecimal");
+        assert_eq!(names.of(NodeId::new(31)), "31", "the id is decimal");
         assert_eq!(Names::default().of(NodeId::new(1)), "1");
     }
 }

@@ -24,6 +24,7 @@ use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
 use quorate_config::log::{Logging, json as json_log, output as log_output};
 use quorate_config::{CommandLine, Configuration, Invocation, Problem, Problems, url_password};
 use quorate_node::StartError;
+use quorate_node::internal::MemberLabel;
 use quorate_server::{ServerError, diagnostics};
 use tokio::runtime::Builder;
 
@@ -121,6 +122,7 @@ fn main() -> ExitCode {
 
     // The allocator must be configured before any thread starts.
     allocator::configure();
+    MemberLabel::use_hexadecimal();
     let result = run();
 
     // Threads write the log, so its queued lines would be lost at the exit.

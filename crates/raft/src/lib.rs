@@ -24,7 +24,7 @@ pub use api::message::{Append, Envelope, Message, ReadTicket, Run, VoteResult};
 pub use api::status::{
     ElectionTimer, MemberKind, PeerView, ReplicationState, RoleName, Status, Tally,
 };
-pub use api::types::{EntryId, Index, Instant, NodeId, Term};
+pub use api::types::{EntryId, Index, Instant, MemberLabel, NodeId, Term};
 pub use api::{
     Entries, HardState, Input, ProposeError, Proposed, ReadReady, Ready, Receipt, Sizes, Source,
     TransferError, WantedSnapshot, Write,

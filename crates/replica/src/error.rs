@@ -11,6 +11,7 @@ use crate::version::UnsupportedVersion;
 
 /// The reason why proposals were rejected. Rejected proposals are never applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum EnqueueError {
     /// Too many proposals are pending at this member or at the leader.
     #[error("too many requests are pending; try again later")]
@@ -234,9 +235,9 @@ pub enum Fatal {
     /// now prevents a restart.
     #[error(
         "this member bootstrapped {own} alone, from an empty or outdated data directory, but \
-         member {:x} has {theirs} of the same cluster. It has stopped serving, so that clients do \
+         member {} has {theirs} of the same cluster. It has stopped serving, so that clients do \
          not see two stores. {SUPERSEDED_ADVICE}",
-        peer.value()
+        peer.label()
     )]
     Superseded {
         /// This member's history.

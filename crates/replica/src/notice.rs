@@ -246,8 +246,8 @@ impl fmt::Display for Notice {
             ),
             Self::OtherHistory { peer, conflict } => write!(
                 f,
-                "member {:x} has {}, but this member has {}, so they ignore each other. {}",
-                peer.value(),
+                "member {} has {}, but this member has {}, so they ignore each other. {}",
+                peer.label(),
                 conflict.peer,
                 conflict.own,
                 conflict.advice()
@@ -269,7 +269,7 @@ impl fmt::Display for Notice {
                      keeps all entries up to {last}; permanently removed:"
                 )?;
                 for member in removed {
-                    write!(f, " {:x}", member.value())?;
+                    write!(f, " {}", member.label())?;
                 }
                 if removed.is_empty() {
                     f.write_str(" none")?;
@@ -283,9 +283,9 @@ impl fmt::Display for Notice {
             ),
             Self::Replaced { member } => write!(
                 f,
-                "member {:x} lost its data directory and is running with a new one; replicating \
+                "member {} lost its data directory and is running with a new one; replicating \
                  the log to it again",
-                member.value()
+                member.label()
             ),
             Self::Upgraded { version } => {
                 write!(f, "the cluster version is now {version}; older releases can no longer run")
@@ -369,9 +369,9 @@ impl fmt::Display for Notice {
             ),
             Self::SenderDamaged { sender } => write!(
                 f,
-                "member {:x} cannot send its checkpoint, because a file is damaged; check the disk \
+                "member {} cannot send its checkpoint, because a file is damaged; check the disk \
                  of that member. The transfer will be retried",
-                sender.value()
+                sender.label()
             ),
             Self::NotPruned { error } => {
                 write!(f, "cannot remove old checkpoints, which still use disk space: {error}")
@@ -387,7 +387,7 @@ impl fmt::Display for Notice {
             Self::StatesDiffer { index, digests, outcome } => {
                 write!(f, "the members' states differ before entry {index}: ")?;
                 for (member, digest) in digests {
-                    write!(f, "member {:x} has {digest:016x}, ", member.value())?;
+                    write!(f, "member {} has {digest:016x}, ", member.label())?;
                 }
                 f.write_str(match outcome {
                     CheckOutcome::Open => "and a majority has not reported yet",

@@ -6,8 +6,10 @@ use std::str::FromStr;
 
 use crate::Error;
 
-/// The TLS settings of one port or client. `pki` has further constructors, for its own files.
+/// The TLS settings of one port or client. Begin with [`Self::mutual`] or the default, and then
+/// change single fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct TlsConfig {
     /// The PEM file with this side's certificate, followed by any intermediate CAs.
     pub cert_file: Option<PathBuf>,
@@ -88,6 +90,7 @@ impl TlsConfig {
 
 /// A version of TLS.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
 pub enum Version {
     /// TLS 1.2.
     Tls12,

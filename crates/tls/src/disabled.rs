@@ -17,6 +17,7 @@ use crate::TlsConfig;
 #[derive(Clone, Debug)]
 pub struct Tls(Infallible);
 
+#[doc(hidden)]
 impl Tls {
     pub fn config(&self) -> &TlsConfig {
         match self.0 {}

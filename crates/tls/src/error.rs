@@ -5,6 +5,7 @@ use std::path::PathBuf;
 
 /// An unusable setting or file.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// An invalid setting or argument.
     #[error("{0}")]

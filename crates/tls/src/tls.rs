@@ -58,16 +58,19 @@ impl Tls {
 
     /// Returns the current configuration for connections to `host`, for a library that opens them
     /// itself. It verifies that host, whichever name the library passes.
+    #[doc(hidden)]
     pub fn client_config(&self, host: &str) -> ClientConfig {
         self.0.state().client_for(host)
     }
 
     /// Returns whether incoming connections need a certificate.
+    #[doc(hidden)]
     pub fn requires_client_certificate(&self) -> bool {
         self.config().trusted_ca_file.is_some()
     }
 
     /// Returns the loaded certificate of `cert_file`.
+    #[doc(hidden)]
     pub fn certificate(&self) -> Option<Arc<Certificate>> {
         let state = self.0.state();
         let identity = state.material.identity.as_ref()?;
@@ -75,6 +78,7 @@ impl Tls {
     }
 
     /// Returns the earliest expiry in each loaded file.
+    #[doc(hidden)]
     pub fn expiries(&self) -> Vec<Expiry> {
         let config = self.config();
         let state = self.0.state();
@@ -94,11 +98,13 @@ impl Tls {
     }
 
     /// Returns the number of applied changes. A certificate and its key are one change.
+    #[doc(hidden)]
     pub fn reloads(&self) -> u64 {
         self.0.reloads.load(Ordering::Acquire)
     }
 
     /// Returns the number of rejected changes.
+    #[doc(hidden)]
     pub fn reload_failures(&self) -> u64 {
         self.0.reload_failures.load(Ordering::Acquire)
     }

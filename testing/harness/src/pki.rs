@@ -86,7 +86,13 @@ impl Pki {
         let valid = Validity::from_now(LIFETIME);
         let foreign = Authority::new("other", valid).unwrap().issue(&subject, valid).unwrap();
         [
-            ("none", TlsConfig { cert_file: None, key_file: None, ..self.revoked(port) }),
+            (
+                "none",
+                changed(self.revoked(port), |tls| {
+                    tls.cert_file = None;
+                    tls.key_file = None;
+                }),
+            ),
             ("expired", self.issue(port, &subject, past)),
             ("revoked", self.revoked(port)),
             ("other CA", self.config(port, &foreign)),
@@ -105,8 +111,17 @@ impl Pki {
         let cert = stem.with_extension("crt");
         let key = stem.with_extension("key");
         issued.write(&cert, &key).unwrap();
-        TlsConfig { cert_file: Some(cert), key_file: Some(key), ..self.revoked(port) }
+        changed(self.revoked(port), |tls| {
+            tls.cert_file = Some(cert);
+            tls.key_file = Some(key);
+        })
     }
+}
+
+/// Returns `config` after a change of its fields.
+pub fn changed(mut config: TlsConfig, change: impl FnOnce(&mut TlsConfig)) -> TlsConfig {
+    change(&mut config);
+    config
 }
 
 /// Returns the flags with which `quorate` and `etcdctl` use these settings.

@@ -18,9 +18,12 @@ const PURE: [&str; 11] = [
     "codec", "raft", "log", "replica", "store", "queue", "auth", "state", "archive", "wire", "sim",
 ];
 
-/// The search for nondeterminism in a user's state machine, and its test.
-const EXEMPT: [&str; 2] =
-    ["testing/sim/src/check/cause.rs", "testing/sim/tests/sim/own_machine/typed.rs"];
+/// The search for nondeterminism in a user's state machine, and the tests with a user's types.
+const EXEMPT: [&str; 3] = [
+    "crates/replica/src/typed/encoding/tests.rs",
+    "testing/sim/src/check/cause.rs",
+    "testing/sim/tests/sim/own_machine/typed.rs",
+];
 
 /// Finds clocks, sleeps and hash order below the node. Benchmarks and programs are exempt.
 pub(super) fn impure(tree: &Tree) -> Vec<Finding> {

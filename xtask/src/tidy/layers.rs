@@ -66,7 +66,7 @@ const NODE: Layers = Layers {
         &["transport"],
         &["membership", "status", "metrics"],
         &["error"],
-        &["settings", "storage", "ids", "log_texts"],
+        &["settings", "policies", "storage", "ids", "log_texts"],
     ],
 };
 

@@ -3,7 +3,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use quorate_node::{COMMAND_BYTES_MAX, SnapshotPolicy};
+use quorate_node::COMMAND_BYTES_MAX;
+use quorate_node::internal::SnapshotPolicy;
 
 use crate::{Problem, Settings, duration};
 

@@ -76,18 +76,15 @@ impl Port {
         problems: &mut Problems,
     ) -> Option<Self> {
         let folder = settings.certs.as_deref().map(TlsConfig::client_port_folder);
-        let base = with_protocol(folder.unwrap_or_default(), settings, problems);
+        let mut config = with_protocol(folder.unwrap_or_default(), settings, problems);
 
-        let config = TlsConfig {
-            cert_file: settings.cert_file.clone().or(base.cert_file),
-            key_file: settings.key_file.clone().or(base.key_file),
-            trusted_ca_file: settings.trusted_ca_file.clone().or(base.trusted_ca_file),
-            crl_file: settings.client_crl_file.clone().or(base.crl_file),
-            client_cert_auth: settings.client_cert_auth.unwrap_or(base.client_cert_auth),
-            allowed_cns: items(settings.client_cert_allowed_cn.as_deref()),
-            allowed_hostnames: items(settings.client_cert_allowed_hostname.as_deref()),
-            ..base
-        };
+        config.cert_file = settings.cert_file.clone().or(config.cert_file);
+        config.key_file = settings.key_file.clone().or(config.key_file);
+        config.trusted_ca_file = settings.trusted_ca_file.clone().or(config.trusted_ca_file);
+        config.crl_file = settings.client_crl_file.clone().or(config.crl_file);
+        config.client_cert_auth = settings.client_cert_auth.unwrap_or(config.client_cert_auth);
+        config.allowed_cns = items(settings.client_cert_allowed_cn.as_deref());
+        config.allowed_hostnames = items(settings.client_cert_allowed_hostname.as_deref());
 
         problems.check(Self::new(Side::Client, config, settings, urls, warnings))
     }
@@ -100,21 +97,18 @@ impl Port {
         problems: &mut Problems,
     ) -> Option<Self> {
         let folder = settings.certs.as_deref().map(TlsConfig::peer_port_folder);
-        let base = with_protocol(folder.unwrap_or_default(), settings, problems);
+        let mut config = with_protocol(folder.unwrap_or_default(), settings, problems);
 
         // A setting for a single file takes precedence over the folder's file.
-        let config = TlsConfig {
-            cert_file: settings.peer_cert_file.clone().or(base.cert_file),
-            key_file: settings.peer_key_file.clone().or(base.key_file),
-            client_cert_file: settings.peer_client_cert_file.clone(),
-            client_key_file: settings.peer_client_key_file.clone(),
-            trusted_ca_file: settings.peer_trusted_ca_file.clone().or(base.trusted_ca_file),
-            crl_file: settings.peer_crl_file.clone().or(base.crl_file),
-            client_cert_auth: settings.peer_client_cert_auth.unwrap_or(base.client_cert_auth),
-            allowed_cns: items(settings.peer_cert_allowed_cn.as_deref()),
-            allowed_hostnames: items(settings.peer_cert_allowed_hostname.as_deref()),
-            ..base
-        };
+        config.cert_file = settings.peer_cert_file.clone().or(config.cert_file);
+        config.key_file = settings.peer_key_file.clone().or(config.key_file);
+        config.client_cert_file = settings.peer_client_cert_file.clone();
+        config.client_key_file = settings.peer_client_key_file.clone();
+        config.trusted_ca_file = settings.peer_trusted_ca_file.clone().or(config.trusted_ca_file);
+        config.crl_file = settings.peer_crl_file.clone().or(config.crl_file);
+        config.client_cert_auth = settings.peer_client_cert_auth.unwrap_or(config.client_cert_auth);
+        config.allowed_cns = items(settings.peer_cert_allowed_cn.as_deref());
+        config.allowed_hostnames = items(settings.peer_cert_allowed_hostname.as_deref());
 
         problems.check(Self::new(Side::Peer, config, settings, urls, warnings))
     }
@@ -343,7 +337,7 @@ impl SelfSigned {
 
 /// Adds the versions and cipher suites, which both ports share.
 pub(super) fn with_protocol(
-    config: TlsConfig,
+    mut config: TlsConfig,
     settings: &Settings,
     problems: &mut Problems,
 ) -> TlsConfig {
@@ -352,10 +346,8 @@ pub(super) fn with_protocol(
         problems.check(version.map_err(|error| Problem::from_error(error).at_flag(setting)))
     };
 
-    TlsConfig {
-        min_version: version("tls-min-version", settings.tls_min_version.as_deref()),
-        max_version: version("tls-max-version", settings.tls_max_version.as_deref()),
-        cipher_suites: items(settings.cipher_suites.as_deref()),
-        ..config
-    }
+    config.min_version = version("tls-min-version", settings.tls_min_version.as_deref());
+    config.max_version = version("tls-max-version", settings.tls_max_version.as_deref());
+    config.cipher_suites = items(settings.cipher_suites.as_deref());
+    config
 }

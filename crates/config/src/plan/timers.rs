@@ -5,7 +5,8 @@
 use std::ops::RangeInclusive;
 use std::time::Duration;
 
-use quorate_node::{LeaseConfig, Timing};
+use quorate_node::Timing;
+use quorate_node::internal::LeaseConfig;
 use quorate_server::MemberSettings;
 
 use crate::{Problem, Problems, Settings};

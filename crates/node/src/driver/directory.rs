@@ -15,7 +15,6 @@ use quorate_log::{IDENTITY_FILE, segment_number};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
-use super::Machine;
 use super::inbox::{Event, Inbox};
 
 /// The identity file of a running member. It never changes while the member runs.
@@ -34,7 +33,7 @@ impl IdentityFile {
     }
 
     /// Stops the member once the file is no longer at its path, or a segment is lost.
-    pub(super) async fn watch<M: Machine>(self, inbox: Arc<Inbox<M>>, interval: Duration) {
+    pub(super) async fn watch(self, inbox: Arc<Inbox>, interval: Duration) {
         let identity = Arc::new(self);
         let mut known_segments = BTreeSet::new();
 

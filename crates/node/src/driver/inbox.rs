@@ -10,8 +10,7 @@ use parking_lot::Mutex;
 use quorate_log::{ReadError, ReadJob, SyncFailure, Synced};
 use quorate_raft::{EntryId, Index, NodeId};
 use quorate_replica::{
-    AppendRead, ApplyDone, CheckpointDone, Deltas, Impairment, Members, RawStateMachine, Version,
-    WriteSnapshot,
+    AppendRead, ApplyDone, CheckpointDone, Deltas, Impairment, Members, Version, WriteSnapshot,
 };
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
@@ -26,9 +25,9 @@ use crate::storage::Storage;
 use crate::transport::{MembersView, PeerEvent, PeerSink};
 
 /// An input of the driver.
-pub(crate) enum Event<M: RawStateMachine> {
+pub(crate) enum Event {
     /// A client proposes a command.
-    Propose(Bytes, Proposer<M::Reply>),
+    Propose(Bytes, Proposer),
     /// A client no longer wants its command to be sent.
     Abandon(ProposalTicket),
     /// A client wants a linearizable read.
@@ -36,11 +35,11 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// A client wants a read whose state is at most this old.
     ReadWithin(Duration, ReadWaiter),
     /// A client wants to run a linearizable query on the state machine.
-    Query(Box<dyn Query<M>>),
+    Query(Box<dyn Query>),
     /// A client wants to run a query on the local state, which may be stale.
-    StaleQuery(Box<dyn Query<M>>),
+    StaleQuery(Box<dyn Query>),
     /// Like [`Self::StaleQuery`], but the query is so short that the driver runs it.
-    ShortQuery(Box<dyn Query<M>>),
+    ShortQuery(Box<dyn Query>),
     /// The apply thread has run these queries.
     Queried(Vec<Box<dyn Finished>>),
     /// A client requests a leadership transfer. Without a target, the leader picks the voter that
@@ -66,7 +65,7 @@ pub(crate) enum Event<M: RawStateMachine> {
     /// A snapshot job finished.
     CheckpointDone(Box<CheckpointDone<Storage>>),
     /// A job of the state machine finished.
-    Applied(Box<ApplyDone<M>>),
+    Applied(Box<ApplyDone<Machine>>),
     /// The entries for a peer were read from disk.
     AppendRead(Box<AppendRead>),
     /// A background job panicked, which must stop the member.
@@ -106,22 +105,22 @@ impl ProposalTicket {
 ///
 /// The queue needs no limit, because its sources are limited: the waiting requests, each peer's
 /// messages in flight, and one disk job.
-pub(crate) struct Inbox<M: RawStateMachine> {
+pub(crate) struct Inbox {
     /// `None` after the driver has exited. Later events are dropped, which closes their reply
     /// channels.
-    queue: Mutex<Option<Queue<M>>>,
+    queue: Mutex<Option<Queue>>,
     wake: Notify,
 }
 
-struct Queue<M: RawStateMachine> {
-    events: Vec<Event<M>>,
+struct Queue {
+    events: Vec<Event>,
     timelines: RoundTimelines,
     last_ticket: ProposalTicket,
 }
 
-impl<M: RawStateMachine> Queue<M> {
+impl Queue {
     /// Adds a proposal, and returns its ticket.
-    fn push_proposal(&mut self, command: Bytes, waiter: ReplyWaiter<M::Reply>) -> ProposalTicket {
+    fn push_proposal(&mut self, command: Bytes, waiter: ReplyWaiter) -> ProposalTicket {
         let ticket = self.last_ticket.next();
         self.last_ticket = ticket;
 
@@ -130,7 +129,7 @@ impl<M: RawStateMachine> Queue<M> {
     }
 }
 
-impl<M: RawStateMachine> Inbox<M> {
+impl Inbox {
     pub(crate) fn new() -> Self {
         let queue = Queue {
             events: Vec::new(),
@@ -141,14 +140,14 @@ impl<M: RawStateMachine> Inbox<M> {
     }
 
     /// Adds an event.
-    pub(crate) fn push(&self, event: Event<M>) {
+    pub(crate) fn push(&self, event: Event) {
         self.push_with(|queue| queue.events.push(event));
     }
 
     /// Adds an event that carries a reply channel. The reply fails if the driver drops the event.
     pub(crate) fn ask<T>(
         &self,
-        event: impl FnOnce(oneshot::Sender<T>) -> Event<M>,
+        event: impl FnOnce(oneshot::Sender<T>) -> Event,
     ) -> oneshot::Receiver<T> {
         let (waiter, reply) = oneshot::channel();
         self.push(event(waiter));
@@ -156,19 +155,27 @@ impl<M: RawStateMachine> Inbox<M> {
     }
 
     /// Adds a proposal. Returns `None` if the driver has exited.
-    pub(crate) fn propose(
-        &self,
-        command: Bytes,
-        waiter: ReplyWaiter<M::Reply>,
-    ) -> Option<ProposalTicket> {
+    pub(crate) fn propose(&self, command: Bytes, waiter: ReplyWaiter) -> Option<ProposalTicket> {
         self.push_with(|queue| queue.push_proposal(command, waiter))
+    }
+
+    /// Adds proposals that the driver receives in one round, so that it accepts all or none.
+    /// Returns `None` if the driver has exited.
+    pub(crate) fn propose_all(
+        &self,
+        proposals: Vec<(Bytes, ReplyWaiter)>,
+    ) -> Option<Vec<ProposalTicket>> {
+        self.push_with(|queue| {
+            let push = |(command, waiter)| queue.push_proposal(command, waiter);
+            proposals.into_iter().map(push).collect()
+        })
     }
 
     /// Like [`Self::propose`]. Dropping the stopwatch passes the proposal's stages to `report`.
     pub(crate) fn propose_timed<F: FnMut(Stages)>(
         &self,
         command: Bytes,
-        waiter: ReplyWaiter<M::Reply>,
+        waiter: ReplyWaiter,
         report: F,
     ) -> Option<(ProposalTicket, Stopwatch<F>)> {
         let begun = Instant::now();
@@ -182,7 +189,7 @@ impl<M: RawStateMachine> Inbox<M> {
     /// Adds a read. Dropping the result passes the read's stages to `report`.
     pub(crate) fn read_timed<F: FnMut(Stages)>(
         &self,
-        event: Event<M>,
+        event: Event,
         report: F,
     ) -> Option<Stopwatch<F>> {
         let begun = Instant::now();
@@ -195,7 +202,7 @@ impl<M: RawStateMachine> Inbox<M> {
 
     /// Lets `push` add an event, and wakes the driver if necessary. Returns `None` if the driver
     /// has exited.
-    fn push_with<T>(&self, push: impl FnOnce(&mut Queue<M>) -> T) -> Option<T> {
+    fn push_with<T>(&self, push: impl FnOnce(&mut Queue) -> T) -> Option<T> {
         let mut guard = self.queue.lock();
         let queue = guard.as_mut()?;
         let was_empty = queue.events.is_empty();
@@ -220,7 +227,7 @@ impl<M: RawStateMachine> Inbox<M> {
 
     /// Moves the queued events to `into`, which must be empty. Returns the timelines of the
     /// requests among these events.
-    pub(crate) fn take(&self, into: &mut Vec<Event<M>>) -> RoundTimelines {
+    pub(crate) fn take(&self, into: &mut Vec<Event>) -> RoundTimelines {
         assert!(into.is_empty(), "the previous batch was processed");
 
         let mut guard = self.queue.lock();
@@ -231,13 +238,13 @@ impl<M: RawStateMachine> Inbox<M> {
     }
 
     /// Closes the queue and returns the remaining events.
-    pub(crate) fn close(&self) -> Vec<Event<M>> {
+    pub(crate) fn close(&self) -> Vec<Event> {
         let queue = self.queue.lock().take();
         queue.map(|queue| queue.events).unwrap_or_default()
     }
 }
 
-impl<M: Machine> PeerSink for Inbox<M> {
+impl PeerSink for Inbox {
     fn push(&self, event: PeerEvent) {
         self.push_with(|queue| queue.events.push(Event::Peer(event)));
     }

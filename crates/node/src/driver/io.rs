@@ -1,6 +1,6 @@
 //! The threads for the disk and the state machine, so that neither blocks the driver.
 
-use std::io::{self, Write};
+use std::io;
 use std::mem;
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -14,6 +14,7 @@ use parking_lot::Mutex;
 use quorate_log::{SyncFailure, SyncJob, Synced};
 use quorate_replica::{AppendJob, ApplyJob, CheckpointDone, CheckpointJob};
 
+use super::encoder::{check_running, write_until_stopped};
 use super::inbox::{Event, Inbox};
 use super::replies::{Finished, Query};
 use super::{Machine, STACK_BYTES};
@@ -33,17 +34,17 @@ const REMOVAL_PAUSE: Duration = Duration::from_millis(7);
 type Worker<J> = Box<dyn Fn(J) + Send>;
 
 /// A job of the state machine, with the queries that run before it.
-pub(crate) struct MachineJob<M> {
-    pub(crate) job: ApplyJob<Storage, M>,
-    pub(crate) queries: Vec<Box<dyn Query<M>>>,
+pub(crate) struct MachineJob {
+    pub(crate) job: ApplyJob<Storage, Machine>,
+    pub(crate) queries: Vec<Box<dyn Query>>,
 }
 
 /// The threads for the replica's background jobs.
 ///
 /// The replica limits the jobs in flight, so the queues need no bound.
-pub(crate) struct Workers<M: Machine> {
+pub(crate) struct Workers {
     log_writes: Worker<SyncJob<Storage>>,
-    apply: Worker<MachineJob<M>>,
+    apply: Worker<MachineJob>,
     log_reads: Worker<AppendJob<Storage>>,
     checkpoints: Worker<CheckpointJob<Storage>>,
     /// The worker for the short snapshot jobs. It is separate, so that a transfer never waits for
@@ -54,11 +55,11 @@ pub(crate) struct Workers<M: Machine> {
     in_flight: u32,
 }
 
-impl<M: Machine> Workers<M> {
+impl Workers {
     /// Starts the threads. They exit when this handle is dropped. With `is_inline`, the driver runs
     /// all jobs itself instead. That suits a disk in memory, which never blocks.
     pub(crate) fn start(
-        inbox: &Arc<Inbox<M>>,
+        inbox: &Arc<Inbox>,
         metrics: &Arc<NodeMetrics>,
         is_inline: bool,
     ) -> io::Result<Self> {
@@ -87,7 +88,7 @@ impl<M: Machine> Workers<M> {
     pub(crate) fn control_checkpoints(
         &mut self,
         control: crate::platform::hang::Checkpoints,
-        inbox: Arc<Inbox<M>>,
+        inbox: Arc<Inbox>,
     ) {
         let run = mem::replace(&mut self.checkpoints, Box::new(drop));
         self.checkpoints = Box::new(move |job| {
@@ -105,7 +106,7 @@ impl<M: Machine> Workers<M> {
     }
 
     /// Submits a job of the state machine. After [`Self::end`], drops it.
-    pub(crate) fn apply(&mut self, job: MachineJob<M>) {
+    pub(crate) fn apply(&mut self, job: MachineJob) {
         if self.is_accepting() {
             (self.apply)(job);
             self.in_flight += 1;
@@ -150,8 +151,8 @@ impl<M: Machine> Workers<M> {
 }
 
 /// The state that the workers share, with one method for each kind of job.
-struct Runner<M: Machine> {
-    inbox: Arc<Inbox<M>>,
+struct Runner {
+    inbox: Arc<Inbox>,
     metrics: Arc<NodeMetrics>,
     is_stopping: Arc<AtomicBool>,
     /// The start of the current download, which spans several jobs.
@@ -160,13 +161,13 @@ struct Runner<M: Machine> {
     is_inline: bool,
 }
 
-impl<M: Machine> Runner<M> {
+impl Runner {
     /// Starts a worker that calls `run` for each job, and pushes the result to the inbox.
     fn spawn<J: Send + 'static>(
         self: &Arc<Self>,
         name: &str,
         priority: Priority,
-        run: fn(&Self, J) -> Event<M>,
+        run: fn(&Self, J) -> Event,
     ) -> io::Result<Worker<J>> {
         let runner = self.clone();
         let run_and_report = move |job: J| {
@@ -195,11 +196,11 @@ impl<M: Machine> Runner<M> {
         Ok(Box::new(move |job| drop(sender.send(job))))
     }
 
-    fn run_sync(&self, job: SyncJob<Storage>) -> Event<M> {
+    fn run_sync(&self, job: SyncJob<Storage>) -> Event {
         Event::Synced(self.sync_with_retries(job))
     }
 
-    fn run_apply(&self, MachineJob { job, queries }: MachineJob<M>) -> Event<M> {
+    fn run_apply(&self, MachineJob { job, queries }: MachineJob) -> Event {
         if job.is_loan() {
             let machine = job.machine().expect("only a usable state is lent");
             self.inbox.push(Event::Queried(run_queries(machine, queries)));
@@ -210,11 +211,11 @@ impl<M: Machine> Runner<M> {
         Event::Applied(Box::new(done))
     }
 
-    fn run_read(&self, job: AppendJob<Storage>) -> Event<M> {
+    fn run_read(&self, job: AppendJob<Storage>) -> Event {
         Event::AppendRead(Box::new(job.run()))
     }
 
-    fn run_snapshot(&self, job: CheckpointJob<Storage>) -> Event<M> {
+    fn run_snapshot(&self, job: CheckpointJob<Storage>) -> Event {
         let job = self.make_interruptible(job);
         Event::CheckpointDone(Box::new(self.run_snapshot_steps(job)))
     }
@@ -260,12 +261,12 @@ impl<M: Machine> Runner<M> {
     /// Makes the write of a checkpoint's head fail as soon as the member is shutting down. The
     /// whole head is written in one step, so the check between steps could come too late.
     fn make_interruptible(&self, mut job: CheckpointJob<Storage>) -> CheckpointJob<Storage> {
-        if let CheckpointJob::Write(write) = &mut job {
+        if let CheckpointJob::Write(write) = &mut job
+            && !self.is_inline
+        {
             let write_head = mem::replace(&mut write.head, Box::new(|_| Ok(())));
             let is_stopping = self.is_stopping.clone();
-            write.head = Box::new(move |out| {
-                write_head(&mut Interruptible { out, is_stopping: &is_stopping })
-            });
+            write.head = Box::new(move |out| write_until_stopped(write_head, out, &is_stopping));
         }
         job
     }
@@ -324,7 +325,7 @@ impl<M: Machine> Runner<M> {
 }
 
 /// Runs the queries whose callers still wait.
-fn run_queries<M>(machine: &M, queries: Vec<Box<dyn Query<M>>>) -> Vec<Box<dyn Finished>> {
+fn run_queries(machine: &Machine, queries: Vec<Box<dyn Query>>) -> Vec<Box<dyn Finished>> {
     let mut finished: Vec<Box<dyn Finished>> = Vec::with_capacity(queries.len());
     for mut query in queries {
         if !query.is_abandoned() {
@@ -341,35 +342,10 @@ pub(super) fn pause_removal() {
     thread::sleep(REMOVAL_PAUSE);
 }
 
-/// Fails if the member is shutting down.
-fn check_running(is_stopping: &AtomicBool) -> io::Result<()> {
-    if is_stopping.load(Ordering::Relaxed) {
-        return Err(io::Error::other("the member is shutting down"));
-    }
-    Ok(())
-}
-
 /// The scheduling priority of a worker's thread.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Priority {
     Normal,
     /// The priority of snapshots, which are less urgent than client requests.
     Low,
-}
-
-/// A writer that fails once the member is shutting down.
-struct Interruptible<'a> {
-    out: &'a mut dyn Write,
-    is_stopping: &'a AtomicBool,
-}
-
-impl Write for Interruptible<'_> {
-    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        check_running(self.is_stopping)?;
-        self.out.write(bytes)
-    }
-
-    fn flush(&mut self) -> io::Result<()> {
-        self.out.flush()
-    }
 }

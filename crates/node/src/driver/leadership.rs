@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use quorate_raft::{Instant, Membership, NodeId};
 
-use super::{Driver, Machine, logging};
+use super::{Driver, logging};
 use crate::ids::member_number;
 
 /// The number of election timeouts before a missing leader is logged. A healthy cluster elects a
@@ -122,7 +122,7 @@ impl Leadership {
     }
 }
 
-impl<M: Machine> Driver<M> {
+impl Driver {
     /// Logs a warning if there has been no leader for a long time, and logs when a leader is known
     /// again.
     pub(super) fn report_leadership(&mut self, now: Instant, leader: Option<NodeId>) {

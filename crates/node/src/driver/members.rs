@@ -12,7 +12,7 @@ use tokio::task::JoinHandle;
 
 use super::inbox::Event;
 use super::replies::respond;
-use super::{Driver, Machine, logging};
+use super::{Driver, logging};
 use crate::error::Halted;
 use crate::ids::member_number;
 use crate::log_texts::{ID_MISMATCH, REMOVED};
@@ -107,7 +107,7 @@ impl MembershipState {
     }
 }
 
-impl<M: Machine> Driver<M> {
+impl Driver {
     pub(super) fn members_view(&self) -> MembersView {
         // If this member is the only voter, report it as the leader even before its election.
         // Without a leader, the transport would admit an unknown caller, because that caller might

@@ -1,12 +1,15 @@
 //! The driver: the thread that owns the replica, feeds it events and executes its effects.
 
 mod directory;
+mod encoder;
 pub(crate) mod inbox;
 mod io;
 mod leadership;
 pub(crate) mod logging;
+mod machine;
 mod members;
 mod open;
+pub(crate) mod outbox;
 mod pending;
 pub(crate) mod priority;
 pub(crate) mod replies;
@@ -26,7 +29,7 @@ use quorate_log::{DiskSpace, SyncFailure, Synced};
 use quorate_raft::{Event as CoreEvent, Instant, Message, NodeId, ReadTicket, Status};
 use quorate_replica::{
     AppendRead, ApplyJob, Availability, Body, Effects, EnqueueError, Notice, PeerMessage,
-    PriorityStatus, Pulled, RawStateMachine, Replica,
+    PriorityStatus, Pulled, Replica,
 };
 use rustix::time::{ClockId, clock_gettime};
 use tokio::sync::{oneshot, watch};
@@ -37,10 +40,12 @@ use self::inbox::{BackupWaiter, Event, Inbox, ProposalTicket};
 use self::io::{MachineJob, Workers};
 use self::leadership::Leadership;
 use self::logging::PeerWarnings;
+pub(crate) use self::machine::{AnyReply, Machine};
 use self::members::{MembershipState, voter};
 pub(crate) use self::open::{Damage, Launch, OnDamage, local_identity, log_options, start};
+use self::outbox::Outbox;
 use self::pending::{PendingRequests, PendingTransfers, Proposer, TransferWaiter};
-use self::replies::{Answers, Outbox, ReadWaiter, Reader, respond};
+use self::replies::{Answers, ReadWaiter, Reader, respond};
 use self::timeline::{Timeline, Timelines};
 use crate::error::{Error, FatalError, Halted};
 use crate::ids::member_number;
@@ -66,9 +71,9 @@ const STACK_BYTES: usize = 8 << 20;
 type Failure = Box<dyn std::error::Error + Send + Sync>;
 
 /// The state that the driver shares with the rest of the node.
-pub(crate) struct Shared<M: Machine> {
-    pub(crate) inbox: Arc<Inbox<M>>,
-    pub(crate) outbox: Arc<Outbox<M::Reply>>,
+pub(crate) struct Shared {
+    pub(crate) inbox: Arc<Inbox>,
+    pub(crate) outbox: Outbox,
     pub(crate) status: Arc<SharedStatus>,
     pub(crate) metrics: Arc<NodeMetrics>,
     pub(crate) peers: SharedPeers,
@@ -77,11 +82,10 @@ pub(crate) struct Shared<M: Machine> {
     pub(crate) applied_index: watch::Sender<u64>,
 }
 
-impl<M: Machine> Drop for Shared<M> {
+impl Drop for Shared {
     /// Fails all queued and future requests, even if the driver panicked.
     fn drop(&mut self) {
         drop(self.inbox.close());
-        self.outbox.deliver(&mut Answers::last());
     }
 }
 
@@ -89,18 +93,18 @@ impl<M: Machine> Drop for Shared<M> {
 ///
 /// This file has the loop itself. Further methods are in `open.rs`, `shutdown.rs`, `members.rs`
 /// (membership) and `leadership.rs` (log messages about a missing leader).
-struct Driver<M: Machine> {
-    replica: Replica<Storage, M>,
+struct Driver {
+    replica: Replica<Storage, Machine>,
     transport: Transport,
     membership: MembershipState,
     leadership: Leadership,
-    workers: Workers<M>,
-    shared: Shared<M>,
+    workers: Workers,
+    shared: Shared,
     clock: Clock,
     turns: Turns,
     /// The last leader that this member has known, for the count of leader changes.
     last_leader: Option<NodeId>,
-    pending: PendingRequests<M>,
+    pending: PendingRequests,
     timelines: Timelines,
     transfers: PendingTransfers,
     /// The other members and the leader, as of the last update of the connections.
@@ -122,16 +126,16 @@ struct Driver<M: Machine> {
     disk: Storage,
 
     /// The events of this round. This buffer and the following ones are reused between rounds.
-    events: Vec<Event<M>>,
+    events: Vec<Event>,
     commands: Vec<Bytes>,
     /// The caller of each of the `commands`, in the same order.
-    proposers: Vec<Proposer<M::Reply>>,
+    proposers: Vec<Proposer>,
     abandoned: Vec<ProposalTicket>,
-    readers: Vec<Reader<M>>,
-    answers: Answers<M::Reply>,
+    readers: Vec<Reader>,
+    answers: Answers,
 }
 
-impl<M: Machine> Driver<M> {
+impl Driver {
     /// Runs the event loop, and returns the reason why it stopped.
     async fn run(mut self) -> Halted {
         let mut timer = pin!(sleep(Duration::ZERO));
@@ -184,12 +188,12 @@ impl<M: Machine> Driver<M> {
 
     /// Returns the time at which a round is due even without an event.
     fn deadline(&self) -> Instant {
+        let deadline = self.replica.deadline().min(self.shared.outbox.deadline());
         if self.is_stopping {
-            return self.replica.deadline();
+            return deadline;
         }
 
-        self.replica
-            .deadline()
+        deadline
             .min(self.membership.deadline())
             .min(self.leadership.deadline())
             .min(self.stop_at.unwrap_or(Instant::NEVER))
@@ -242,7 +246,7 @@ impl<M: Machine> Driver<M> {
     }
 
     /// Handles one event. An error is fatal for the member.
-    fn handle_event(&mut self, now: Instant, event: Event<M>) -> Result<(), Failure> {
+    fn handle_event(&mut self, now: Instant, event: Event) -> Result<(), Failure> {
         match event {
             // Proposals and reads are only collected here, so that the round can batch them.
             Event::Propose(command, proposer) => {
@@ -496,7 +500,7 @@ impl<M: Machine> Driver<M> {
     fn execute_effects(
         &mut self,
         now: Instant,
-        effects: Effects<Storage, M>,
+        effects: Effects<Storage, Machine>,
     ) -> Result<NextRound, Failure> {
         let Effects {
             messages,
@@ -555,7 +559,11 @@ impl<M: Machine> Driver<M> {
     }
 
     /// Releases the readers up to the ticket `released`, and runs the short queries.
-    fn serve_reads(&mut self, released: Option<ReadTicket>, apply: Option<&ApplyJob<Storage, M>>) {
+    fn serve_reads(
+        &mut self,
+        released: Option<ReadTicket>,
+        apply: Option<&ApplyJob<Storage, Machine>>,
+    ) {
         if let Some(ticket) = released {
             self.pending.serve(ticket, &mut self.answers);
         }
@@ -606,6 +614,7 @@ impl<M: Machine> Driver<M> {
 
         for notice in notices {
             self.shared.metrics.on_notice(notice);
+            self.shared.status.on_notice(notice);
             logging::notice(notice, &self.shared.peers);
         }
     }
@@ -628,7 +637,7 @@ impl<M: Machine> Driver<M> {
         self.answer_changes();
         self.transfers.answer(&status, self.replica.raft().transferring());
         self.pending.answer_flushes(progress.finished);
-        self.shared.outbox.deliver(&mut self.answers);
+        self.shared.outbox.deliver(now, &mut self.answers);
     }
 
     /// Publishes everything that other threads can read without waiting for the driver.
@@ -823,18 +832,12 @@ impl Clock {
     }
 }
 
-/// A state machine that can move to the driver thread, and whose replies can be sent to other
-/// threads.
-pub(crate) trait Machine: RawStateMachine<Reply: Send + 'static> + Send + 'static {}
-
-impl<M: RawStateMachine<Reply: Send + 'static> + Send + 'static> Machine for M {}
-
 /// A state machine without state.
 #[cfg(test)]
 pub(crate) struct EmptyMachine;
 
 #[cfg(test)]
-impl RawStateMachine for EmptyMachine {
+impl quorate_replica::RawStateMachine for EmptyMachine {
     type Reply = ();
 
     fn apply(&mut self, _: &[quorate_replica::Command], _: &mut Vec<()>) {}

@@ -15,7 +15,9 @@ use futures_util::future::LocalBoxFuture;
 use parking_lot::Mutex;
 use quorate_log::{Identity, Options, RealDisk, identity};
 use quorate_raft::{Config, NodeId};
-use quorate_replica::{CheckPolicy, HistoryId, Limits, Members, PriorityStatus, Replica, Setup};
+use quorate_replica::{
+    CheckPolicy, HistoryId, Limits, Members, OpenError, PriorityStatus, Replica, Setup,
+};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
 
@@ -76,17 +78,17 @@ pub(crate) struct Damage {
 pub(crate) type OnDamage = fn(NodeConfig, Damage) -> LocalBoxFuture<'static, Option<Members>>;
 
 /// The parts from which a driver is started.
-pub(crate) struct Launch<M: Machine> {
+pub(crate) struct Launch {
     pub(crate) config: NodeConfig,
-    pub(crate) machine: M,
-    pub(crate) shared: Shared<M>,
+    pub(crate) machine: Machine,
+    pub(crate) shared: Shared,
     pub(crate) on_damage: OnDamage,
 }
 
 /// Starts the driver thread. Returns the member's identity once the log is open and the peer URL is
 /// served. `halt` later receives the stop reason.
-pub(crate) async fn start<M: Machine>(
-    launch: Launch<M>,
+pub(crate) async fn start(
+    launch: Launch,
     halt: watch::Sender<Option<Halted>>,
 ) -> Result<LocalIdentity, StartError> {
     #[cfg(feature = "testing")]
@@ -112,9 +114,9 @@ pub(crate) async fn start<M: Machine>(
 
 /// Like [`start`], but the driver is a task of the current runtime.
 #[cfg(feature = "testing")]
-fn start_in_memory<M: Machine>(
+fn start_in_memory(
     network: &crate::platform::network::Network,
-    Launch { config, machine, shared, .. }: Launch<M>,
+    Launch { config, machine, shared, .. }: Launch,
     halt: watch::Sender<Option<Halted>>,
 ) -> Result<LocalIdentity, StartError> {
     let unusable = StartError::of_data_dir(&config.data_dir);
@@ -140,11 +142,7 @@ fn start_in_memory<M: Machine>(
 }
 
 /// Runs the driver thread, from the member's start to its stop.
-fn run_thread<M: Machine>(
-    launch: Launch<M>,
-    waiter: StartWaiter,
-    halt: &watch::Sender<Option<Halted>>,
-) {
+fn run_thread(launch: Launch, waiter: StartWaiter, halt: &watch::Sender<Option<Halted>>) {
     let runtime = match new_runtime() {
         Ok(runtime) => runtime,
         Err(error) => {
@@ -163,11 +161,7 @@ fn run_thread<M: Machine>(
 
 /// Opens the driver, reports the outcome to `waiter`, and runs the event loop. Returns the stop
 /// reason, or `None` if the member failed to start.
-fn open_and_run<M: Machine>(
-    runtime: &Runtime,
-    launch: Launch<M>,
-    waiter: StartWaiter,
-) -> Option<Halted> {
+fn open_and_run(runtime: &Runtime, launch: Launch, waiter: StartWaiter) -> Option<Halted> {
     // Enter the runtime without running it yet. The opening can then spawn tasks, and can also call
     // `block_on` to ask the peers about a damaged log. That call would panic inside a future.
     let _entered = runtime.enter();
@@ -193,7 +187,7 @@ fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> StartError {
     move |error| StartError::Io { what, error }
 }
 
-impl<M: Machine> Driver<M> {
+impl Driver {
     /// Runs the event loop, and returns the stop reason. The loop runs as a task, because a task is
     /// cheaper to wake than the future of `block_on`.
     async fn spawn(self) -> Halted {
@@ -210,7 +204,7 @@ impl<M: Machine> Driver<M> {
     }
 
     /// Opens the data directory and starts serving the peers.
-    fn on_disk(runtime: &Runtime, launch: Launch<M>) -> Result<Self, StartError> {
+    fn on_disk(runtime: &Runtime, launch: Launch) -> Result<Self, StartError> {
         let Launch { config, machine, shared, on_damage } = launch;
         let data_dir = config.data_dir.clone();
         let check_interval = config.settings.timing.election_timeout;
@@ -239,9 +233,9 @@ impl<M: Machine> Driver<M> {
     /// Starts the transport and the workers of an opened replica.
     fn start(
         mut config: NodeConfig,
-        shared: Shared<M>,
-        opened: OpenedReplica<M>,
-        serve_peers: impl FnOnce(LocalIdentity, Listeners, &Shared<M>) -> io::Result<Transport>,
+        shared: Shared,
+        opened: OpenedReplica,
+        serve_peers: impl FnOnce(LocalIdentity, Listeners, &Shared) -> io::Result<Transport>,
     ) -> Result<Self, StartError> {
         // Close the unneeded listeners of a single member. Only the log shows whether the member is
         // alone, because the settings may omit the others.
@@ -274,10 +268,10 @@ impl<M: Machine> Driver<M> {
     /// Assembles the driver around an opened replica, with no pending requests.
     fn new(
         config: NodeConfig,
-        shared: Shared<M>,
-        opened: OpenedReplica<M>,
+        shared: Shared,
+        opened: OpenedReplica,
         transport: Transport,
-        workers: Workers<M>,
+        workers: Workers,
     ) -> Self {
         let OpenedReplica { replica, disk, clock, initial_contexts } = opened;
         let election_timeout = config.settings.timing.election_timeout;
@@ -317,21 +311,21 @@ impl<M: Machine> Driver<M> {
 }
 
 /// A replica whose log is open, and which has no driver yet.
-struct OpenedReplica<M: Machine> {
-    replica: Replica<Storage, M>,
+struct OpenedReplica {
+    replica: Replica<Storage, Machine>,
     disk: Storage,
     clock: Clock,
     /// The metadata of the members that are known at startup.
     initial_contexts: BTreeMap<NodeId, Bytes>,
 }
 
-impl<M: Machine> OpenedReplica<M> {
+impl OpenedReplica {
     /// Opens or creates the log on `disk`, and logs the notices of its recovery. `decide` is a
     /// blocking form of [`OnDamage`].
     fn open(
         config: &NodeConfig,
         disk: Storage,
-        machine: M,
+        machine: Machine,
         peers: &Peers,
         decide: &dyn Fn(Damage) -> Option<Members>,
     ) -> Result<Self, StartError> {
@@ -339,7 +333,7 @@ impl<M: Machine> OpenedReplica<M> {
         let directory_id = match identity(&disk) {
             Ok(Some(stored)) => stored.directory,
             Ok(None) => new_directory_id(),
-            Err(error) => return Err(StartError::Open(error.into())),
+            Err(error) => return Err(OpenError::from(error).into()),
         };
 
         let setup = setup(config, directory_id);

@@ -3,35 +3,34 @@
 use std::collections::VecDeque;
 use std::mem;
 
-use quorate_raft::{NodeId, ReadTicket, Status, TransferError};
+use quorate_raft::{NodeId, ReadTicket, Status, TransferError as CoreError};
 use quorate_replica::EnqueueError;
 use tokio::sync::oneshot;
 
-use super::Machine;
 use super::inbox::ProposalTicket;
 use super::replies::{Answers, Query, Reader, ReplyWaiter, respond};
-use crate::error::{Error, LeadershipTransferError};
-use crate::ids::member_number;
+use super::{AnyReply, Machine};
+use crate::error::{Error, LeadershipTransferError, TransferError};
 
 /// The maximum number of pending reads.
 const READS_MAX: usize = 64 * 1024;
 
 /// A caller that waits for the reply to a command.
-pub(crate) struct Proposer<R> {
+pub(crate) struct Proposer {
     pub(super) ticket: ProposalTicket,
-    pub(super) waiter: ReplyWaiter<R>,
+    pub(super) waiter: ReplyWaiter,
 }
 
 /// A proposer whose command the replica has accepted.
-struct PendingProposal<R> {
+struct PendingProposal {
     sequence: u64,
-    proposer: Proposer<R>,
+    proposer: Proposer,
 }
 
 /// The readers of one round, which share a read index.
-struct ReadBatch<M> {
+struct ReadBatch {
     ticket: ReadTicket,
-    readers: Vec<Reader<M>>,
+    readers: Vec<Reader>,
 }
 
 /// A caller that waits until all earlier commands are answered.
@@ -42,23 +41,23 @@ struct PendingFlush {
 }
 
 /// The proposals, reads and flushes that wait for the replica.
-pub(super) struct PendingRequests<M: Machine> {
+pub(super) struct PendingRequests {
     /// The unanswered proposals. Their tickets and their sequence numbers both ascend.
-    proposals: VecDeque<PendingProposal<M::Reply>>,
+    proposals: VecDeque<PendingProposal>,
     /// The sequence number of the next command.
     next_sequence: u64,
     /// The waiting readers, in the order of their tickets.
-    read_batches: VecDeque<ReadBatch<M>>,
+    read_batches: VecDeque<ReadBatch>,
     /// The queries that wait only for their turn on the apply thread.
-    queries: Vec<Box<dyn Query<M>>>,
+    queries: Vec<Box<dyn Query>>,
     /// The queries that the driver runs once the state machine has finished its job.
-    short_queries: Vec<Box<dyn Query<M>>>,
+    short_queries: Vec<Box<dyn Query>>,
     /// The total number of readers in `read_batches`.
     reader_count: usize,
     flushes: VecDeque<PendingFlush>,
 }
 
-impl<M: Machine> PendingRequests<M> {
+impl PendingRequests {
     pub(super) fn new() -> Self {
         Self {
             proposals: VecDeque::new(),
@@ -80,7 +79,7 @@ impl<M: Machine> PendingRequests<M> {
     pub(super) fn add_proposers(
         &mut self,
         first: u64,
-        proposers: impl ExactSizeIterator<Item = Proposer<M::Reply>>,
+        proposers: impl ExactSizeIterator<Item = Proposer>,
     ) {
         assert_eq!(first, self.next_sequence, "sequences are handed out in order");
         self.next_sequence += proposers.len() as u64;
@@ -109,12 +108,7 @@ impl<M: Machine> PendingRequests<M> {
     }
 
     /// Answers the proposer of an applied command, unless the proposer has stopped waiting.
-    pub(super) fn reply(
-        &mut self,
-        sequence: u64,
-        reply: M::Reply,
-        answers: &mut Answers<M::Reply>,
-    ) {
+    pub(super) fn reply(&mut self, sequence: u64, reply: AnyReply, answers: &mut Answers) {
         // Fail all earlier commands that still wait. Commands are applied in order, so an earlier
         // command without a reply was cancelled, and will never get one.
         self.fail_unknown(sequence - 1, answers);
@@ -125,7 +119,7 @@ impl<M: Machine> PendingRequests<M> {
     }
 
     /// Fails the unanswered commands up to `through` with [`Error::Unknown`].
-    pub(super) fn fail_unknown(&mut self, through: u64, answers: &mut Answers<M::Reply>) {
+    pub(super) fn fail_unknown(&mut self, through: u64, answers: &mut Answers) {
         while let Some(proposal) = self.proposals.pop_front_if(|oldest| oldest.sequence <= through)
         {
             answers.add_reply(proposal.proposer.waiter, Err(Error::Unknown));
@@ -153,13 +147,13 @@ impl<M: Machine> PendingRequests<M> {
     }
 
     /// Registers readers that wait for `ticket`.
-    pub(super) fn add_readers(&mut self, ticket: ReadTicket, readers: Vec<Reader<M>>) {
+    pub(super) fn add_readers(&mut self, ticket: ReadTicket, readers: Vec<Reader>) {
         self.reader_count += readers.len();
         self.read_batches.push_back(ReadBatch { ticket, readers });
     }
 
     /// Serves the readers of all tickets up to `through`.
-    pub(super) fn serve(&mut self, through: ReadTicket, answers: &mut Answers<M::Reply>) {
+    pub(super) fn serve(&mut self, through: ReadTicket, answers: &mut Answers) {
         while let Some(batch) = self.read_batches.pop_front_if(|oldest| oldest.ticket <= through) {
             self.reader_count -= batch.readers.len();
 
@@ -174,16 +168,12 @@ impl<M: Machine> PendingRequests<M> {
 
     /// Registers a query that may run on the current state or any later one. Rejects it if too many
     /// queries wait.
-    pub(super) fn add_query(&mut self, query: Box<dyn Query<M>>, answers: &mut Answers<M::Reply>) {
+    pub(super) fn add_query(&mut self, query: Box<dyn Query>, answers: &mut Answers) {
         push_or_reject(&mut self.queries, query, answers);
     }
 
     /// Works like [`Self::add_query`], for a query that the driver runs.
-    pub(super) fn add_short_query(
-        &mut self,
-        query: Box<dyn Query<M>>,
-        answers: &mut Answers<M::Reply>,
-    ) {
+    pub(super) fn add_short_query(&mut self, query: Box<dyn Query>, answers: &mut Answers) {
         push_or_reject(&mut self.short_queries, query, answers);
     }
 
@@ -193,12 +183,12 @@ impl<M: Machine> PendingRequests<M> {
     }
 
     /// Removes and returns the queries that wait for the apply thread. The caller must run them.
-    pub(super) fn take_queries(&mut self) -> Vec<Box<dyn Query<M>>> {
+    pub(super) fn take_queries(&mut self) -> Vec<Box<dyn Query>> {
         mem::take(&mut self.queries)
     }
 
     /// Runs the short queries whose callers still wait.
-    pub(super) fn run_short_queries(&mut self, machine: &M, answers: &mut Answers<M::Reply>) {
+    pub(super) fn run_short_queries(&mut self, machine: &Machine, answers: &mut Answers) {
         for mut query in self.short_queries.drain(..) {
             if !query.is_abandoned() {
                 query.run(machine);
@@ -221,7 +211,7 @@ impl<M: Machine> PendingRequests<M> {
     }
 
     /// Fails all proposals and reads with [`Error::Stopped`].
-    pub(super) fn reject_all(self, answers: &mut Answers<M::Reply>) {
+    pub(super) fn reject_all(self, answers: &mut Answers) {
         for proposal in self.proposals {
             answers.add_reply(proposal.proposer.waiter, Err(Error::Stopped));
         }
@@ -233,11 +223,7 @@ impl<M: Machine> PendingRequests<M> {
 }
 
 /// Adds `query` to `queries`. If the list is full, fails the query as overloaded instead.
-fn push_or_reject<M: Machine>(
-    queries: &mut Vec<Box<dyn Query<M>>>,
-    query: Box<dyn Query<M>>,
-    answers: &mut Answers<M::Reply>,
-) {
+fn push_or_reject(queries: &mut Vec<Box<dyn Query>>, query: Box<dyn Query>, answers: &mut Answers) {
     if queries.len() < READS_MAX {
         queries.push(query);
     } else {
@@ -256,17 +242,10 @@ pub(crate) struct PendingTransfers {
 
 impl PendingTransfers {
     /// Registers `waiter` if the transfer has started. Otherwise sends the rejection to `waiter`.
-    pub(crate) fn add(&mut self, begun: Result<NodeId, TransferError>, waiter: TransferWaiter) {
+    pub(crate) fn add(&mut self, begun: Result<NodeId, CoreError>, waiter: TransferWaiter) {
         match begun {
             Ok(to) => self.transfers.push(PendingTransfer { to, waiter }),
-            Err(mut error) => {
-                // Remove the data directory from the leader's id, because callers know only member
-                // numbers.
-                if let TransferError::NotLeader { leader: Some(leader) } = &mut error {
-                    *leader = member_number(*leader);
-                }
-                respond(waiter, Err(LeadershipTransferError::Rejected(error)));
-            }
+            Err(error) => respond(waiter, Err(TransferError::of_core(error).into())),
         }
     }
 

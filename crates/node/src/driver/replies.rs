@@ -1,19 +1,15 @@
-//! Queries of the state machine, and the batched delivery of replies.
-//!
-//! Waking a task on another thread costs a system call. The driver therefore delivers all replies
-//! of a round with one wake-up, and a task in the clients' runtime completes the requests.
+//! Queries of the state machine, and the answers of a round.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
-use std::sync::Arc;
-use std::{mem, thread};
+use std::thread;
 
-use parking_lot::Mutex;
-use tokio::sync::{Notify, oneshot};
+use tokio::sync::oneshot;
 
+use super::{AnyReply, Machine};
 use crate::error::Error;
 
 /// A caller that waits for the reply to a command.
-pub(crate) type ReplyWaiter<R> = oneshot::Sender<Result<R, Error>>;
+pub(crate) type ReplyWaiter = oneshot::Sender<Result<AnyReply, Error>>;
 
 /// A caller that waits for a read to be confirmed.
 pub(crate) type ReadWaiter = oneshot::Sender<Result<(), Error>>;
@@ -25,33 +21,20 @@ pub(super) fn respond<T>(waiter: oneshot::Sender<T>, value: T) {
 
 /// A result with its reply channel.
 struct Answer<T> {
-    waiter: ReplyWaiter<T>,
+    waiter: oneshot::Sender<Result<T, Error>>,
     result: Result<T, Error>,
 }
 
 /// A batch of results with their reply channels.
-pub(crate) struct Answers<R> {
-    replies: Vec<Answer<R>>,
+#[derive(Default)]
+pub(crate) struct Answers {
+    replies: Vec<Answer<AnyReply>>,
     reads: Vec<Answer<()>>,
     queries: Vec<Box<dyn Finished>>,
-    /// True in the last batch before the driver exits.
-    pub(crate) is_last: bool,
 }
 
-// A derived implementation would require `R: Default`.
-impl<R> Default for Answers<R> {
-    fn default() -> Self {
-        Self { replies: Vec::new(), reads: Vec::new(), queries: Vec::new(), is_last: false }
-    }
-}
-
-impl<R> Answers<R> {
-    /// Returns a batch without results that ends the task of the [`Outbox`].
-    pub(super) fn last() -> Self {
-        Self { is_last: true, ..Self::default() }
-    }
-
-    pub(super) fn add_reply(&mut self, waiter: ReplyWaiter<R>, result: Result<R, Error>) {
+impl Answers {
+    pub(super) fn add_reply(&mut self, waiter: ReplyWaiter, result: Result<AnyReply, Error>) {
         self.replies.push(Answer { waiter, result });
     }
 
@@ -73,20 +56,19 @@ impl<R> Answers<R> {
         self.queries.clear();
     }
 
-    fn is_empty(&self) -> bool {
-        self.replies.is_empty() && self.reads.is_empty() && self.queries.is_empty() && !self.is_last
+    pub(super) fn len(&self) -> usize {
+        self.replies.len() + self.reads.len() + self.queries.len()
     }
 
-    /// Moves the results of `later` to the end of this batch.
-    fn append(&mut self, later: &mut Self) {
-        self.replies.append(&mut later.replies);
-        self.reads.append(&mut later.reads);
-        self.queries.append(&mut later.queries);
-        self.is_last |= later.is_last;
+    /// Moves the results of `other` to the end of this batch.
+    pub(super) fn append(&mut self, other: &mut Self) {
+        self.replies.append(&mut other.replies);
+        self.reads.append(&mut other.reads);
+        self.queries.append(&mut other.queries);
     }
 
     /// Completes all requests, skipping callers that have stopped waiting.
-    fn complete(&mut self) {
+    pub(super) fn complete(&mut self) {
         for reply in self.replies.drain(..) {
             respond(reply.waiter, reply.result);
         }
@@ -99,56 +81,9 @@ impl<R> Answers<R> {
     }
 }
 
-/// The queue from the driver to the clients' runtime.
-pub(crate) struct Outbox<R> {
-    answers: Mutex<Answers<R>>,
-    wake: Notify,
-}
-
-impl<R: Send + 'static> Outbox<R> {
-    /// Creates the queue, and spawns the task that completes requests in the current runtime.
-    pub(crate) fn start() -> Arc<Self> {
-        let outbox = Arc::new(Self { answers: Mutex::default(), wake: Notify::new() });
-        tokio::spawn(outbox.clone().complete_all());
-        outbox
-    }
-
-    /// Completes the requests of each batch, up to the last one.
-    async fn complete_all(self: Arc<Self>) {
-        let mut answers = Answers::default();
-
-        while !answers.is_last {
-            self.wake.notified().await;
-
-            // Hold the lock only for the swap, so that waking the callers never blocks the driver.
-            mem::swap(&mut *self.answers.lock(), &mut answers);
-            answers.complete();
-        }
-    }
-
-    /// Delivers the replies of one round, and leaves `round` empty.
-    pub(crate) fn deliver(&self, round: &mut Answers<R>) {
-        if round.is_empty() {
-            return;
-        }
-
-        let mut queued = self.answers.lock();
-        if queued.is_empty() {
-            // Swap the batches instead of appending. That copies nothing, and gives the driver
-            // empty buffers to reuse.
-            mem::swap(&mut *queued, round);
-        } else {
-            queued.append(round);
-        }
-        drop(queued);
-
-        self.wake.notify_one();
-    }
-}
-
 /// A finished query whose result awaits delivery.
 pub(crate) trait Finished: Send {
-    /// Sends the result to the caller. Call this in the clients' runtime.
+    /// Sends the result to the caller.
     fn deliver(self: Box<Self>);
 
     /// Returns whether the caller has stopped waiting.
@@ -159,9 +94,9 @@ pub(crate) trait Finished: Send {
 ///
 /// One allocation holds the closure, its result and the reply channel. Delivering a query's result
 /// therefore costs the driver no more than delivering a command's reply.
-pub(crate) trait Query<M>: Finished {
+pub(crate) trait Query: Finished {
     /// Runs the closure and stores its result.
-    fn run(&mut self, machine: &M);
+    fn run(&mut self, machine: &Machine);
 
     /// Stores an error instead of running the closure.
     fn fail(&mut self, error: Error);
@@ -178,12 +113,10 @@ struct ClosureQuery<F, T> {
 }
 
 /// Creates a query and the receiver of its result.
-pub(crate) fn new_query<M, T, F>(
-    closure: F,
-) -> (Box<dyn Query<M>>, oneshot::Receiver<QueryResult<T>>)
+pub(crate) fn new_query<T, F>(closure: F) -> (Box<dyn Query>, oneshot::Receiver<QueryResult<T>>)
 where
     T: Send + 'static,
-    F: FnOnce(&M) -> T + Send + 'static,
+    F: FnOnce(&Machine) -> T + Send + 'static,
 {
     let (waiter, receiver) = oneshot::channel();
     let query = ClosureQuery { closure: Some(closure), result: None, waiter };
@@ -202,12 +135,12 @@ impl<F: Send, T: Send> Finished for ClosureQuery<F, T> {
     }
 }
 
-impl<M, F, T> Query<M> for ClosureQuery<F, T>
+impl<F, T> Query for ClosureQuery<F, T>
 where
-    F: FnOnce(&M) -> T + Send,
+    F: FnOnce(&Machine) -> T + Send,
     T: Send,
 {
-    fn run(&mut self, machine: &M) {
+    fn run(&mut self, machine: &Machine) {
         let Some(closure) = self.closure.take() else { return };
 
         // Catch a panic, and pass it to the caller. The member can continue, because the closure
@@ -222,15 +155,15 @@ where
 }
 
 /// A pending read.
-pub(crate) enum Reader<M> {
+pub(crate) enum Reader {
     /// The driver only confirms that the state is up to date. The caller then reads the state
     /// itself.
     Confirm(ReadWaiter),
     /// The apply thread runs the query.
-    Query(Box<dyn Query<M>>),
+    Query(Box<dyn Query>),
 }
 
-impl<M> Reader<M> {
+impl Reader {
     /// Returns whether the caller has stopped waiting.
     pub(crate) fn is_abandoned(&self) -> bool {
         match self {
@@ -240,7 +173,7 @@ impl<M> Reader<M> {
     }
 
     /// Fails the read with `error`.
-    pub(crate) fn reject<R>(self, error: Error, answers: &mut Answers<R>) {
+    pub(crate) fn reject(self, error: Error, answers: &mut Answers) {
         match self {
             Self::Confirm(waiter) => answers.add_read(waiter, Err(error)),
             Self::Query(mut query) => {

@@ -4,13 +4,13 @@ use quorate_replica::OpenError;
 use quorate_replica::marker::{self, REMOVED};
 use quorate_replica::start::{FirstStart, discard, is_empty};
 
+use super::Driver;
 use super::inbox::Event;
 use super::replies::Reader;
-use super::{Driver, Machine};
 use crate::error::{Error, Halted};
 use crate::storage::Storage;
 
-impl<M: Machine> Driver<M> {
+impl Driver {
     /// Fails all pending requests and, after a clean stop, closes the log. Returns the final stop
     /// reason.
     pub(super) fn halt(mut self, mut reason: Halted) -> Halted {
@@ -32,10 +32,7 @@ impl<M: Machine> Driver<M> {
         for reader in self.readers {
             reader.reject(Error::Stopped, &mut self.answers);
         }
-
-        // The last batch also ends the task of the outbox.
-        self.answers.is_last = true;
-        self.shared.outbox.deliver(&mut self.answers);
+        self.answers.complete();
 
         if reason == Halted::Requested
             && let Err(error) = self.replica.save_upgrade_delay(self.clock.now())
@@ -63,7 +60,7 @@ impl<M: Machine> Driver<M> {
     /// Handles an event that was still queued when the loop ended. Collects the callers that
     /// [`Self::halt`] must fail, and replaces `reason` if the event shows the root cause of a
     /// failure.
-    fn on_late_event(&mut self, event: Event<M>, reason: &mut Halted) {
+    fn on_late_event(&mut self, event: Event, reason: &mut Halted) {
         match event {
             Event::Propose(_, proposer) => self.proposers.push(proposer),
             Event::Read(waiter) | Event::ReadWithin(_, waiter) => {

@@ -34,6 +34,7 @@ const FILE_MODE: u32 = 0o600;
 
 /// The reason why a backup or a restore failed. `Debug` prints the same text as `Display`.
 #[derive(thiserror::Error)]
+#[non_exhaustive]
 pub enum BackupError {
     /// The member could not provide its state.
     #[error(transparent)]

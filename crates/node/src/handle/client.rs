@@ -1,27 +1,35 @@
 //! A client that applies each command exactly once (thesis 6.3).
-//!
-//! Each call borrows a session from a pool, so a session has at most one request in flight. That
-//! request acknowledges all earlier requests of its session, even if their callers have stopped
-//! waiting.
 
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
+use bytes::Bytes;
 use quorate_raft::Index;
-use quorate_replica::EnqueueError;
 use quorate_replica::sessions::{ClientId, RequestHeader, SessionError};
-use quorate_replica::typed::{StateMachine, Typed};
+use quorate_replica::typed::{Reply, StateMachine, Typed};
+use quorate_replica::{EnqueueError, Release, Version};
 use tokio::time::sleep;
 
-use super::typed::{Node, value_of};
+use super::sessions::SessionPool;
+use super::typed::Node;
 use crate::error::Error;
-use crate::ids::random_bytes;
+use crate::settings::BATCH_COMMANDS_MAX;
 
 /// The range of the pauses between two attempts.
 const BACKOFF_MIN: Duration = Duration::from_millis(1);
 const BACKOFF_MAX: Duration = Duration::from_millis(100);
+
+/// The reply to a command, with the command's index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Applied<R> {
+    /// The [index](crate::Position::index) at which the command was applied. A retry receives that
+    /// of the first application.
+    pub index: u64,
+    /// The reply of the state machine.
+    pub reply: R,
+}
 
 /// A handle that numbers commands, retries them, and returns their replies. See [`Node::client`].
 ///
@@ -29,12 +37,18 @@ const BACKOFF_MAX: Duration = Duration::from_millis(100);
 /// member running. All calls wait while there is no leader, so wrap them in a timeout.
 pub struct Client<M: StateMachine> {
     target: Target<M>,
-    idle_sessions: Arc<Mutex<Vec<IdleSession>>>,
+    sessions: Arc<SessionPool>,
 }
 
 impl<M: StateMachine> Client<M> {
-    pub(crate) fn new(target: Target<M>) -> Self {
-        Self { target, idle_sessions: Arc::default() }
+    pub(crate) const fn new(target: Target<M>, sessions: Arc<SessionPool>) -> Self {
+        Self { target, sessions }
+    }
+
+    /// Returns the member that this client calls, for its status and all other operations.
+    #[must_use]
+    pub fn node(&self) -> Node<M> {
+        self.target.node()
     }
 
     /// Applies a command exactly once, and returns its reply. If the future is dropped, the command
@@ -44,19 +58,7 @@ impl<M: StateMachine> Client<M> {
     /// Fails if the command is invalid, the disks are full, or the member stops. [`Error`] states
     /// whether the command may have been applied.
     pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
-        let session = Session::take(&self.idle_sessions);
-
-        // Send the applied index with the request. If the cluster does not know the session, that
-        // index shows whether the session is new or may have been evicted.
-        let applied_index = self.target.node().status().applied_index;
-        let header = RequestHeader {
-            client: session.client,
-            sequence: session.sequence,
-            acknowledged: session.sequence - 1,
-            since: Some(Index::new(applied_index)),
-        };
-
-        self.send(header, command).await
+        self.propose_one(None, command, Release::FIRST).await.and_then(value_of)
     }
 
     /// Like [`Self::propose`], but the caller may repeat the call at any member, even after a
@@ -75,7 +77,41 @@ impl<M: StateMachine> Client<M> {
         key: u128,
         command: M::Command,
     ) -> Result<M::Reply, Error> {
-        self.send(RequestHeader::of_key(ClientId::new(key)), command).await
+        self.propose_one(Some(key), command, Release::FIRST).await.and_then(value_of)
+    }
+
+    /// Like [`Self::propose`], or [`Self::propose_with_key`] with a `key`, but also returns the
+    /// index of the command.
+    ///
+    /// # Errors
+    /// As [`Self::propose`]. Also fails until an upgrade from quorate 0.5 is finalized.
+    pub async fn propose_indexed(
+        &self,
+        key: Option<u128>,
+        command: M::Command,
+    ) -> Result<Applied<M::Reply>, Error> {
+        self.propose_one(key, command, Release::V0_6).await.and_then(with_index)
+    }
+
+    /// Applies up to [`BATCH_COMMANDS_MAX`] commands in their order, each exactly once. They share
+    /// one write, but are no transaction: another caller's commands may come between them.
+    ///
+    /// If the outcome is unknown, or if the future is dropped, the first commands may be applied
+    /// without the others. No command is ever applied without those before it.
+    ///
+    /// # Errors
+    /// As [`Self::propose_indexed`]. If one command is refused, none is applied.
+    pub async fn propose_many(
+        &self,
+        commands: impl IntoIterator<Item = M::Command>,
+    ) -> Result<Vec<Applied<M::Reply>>, Error> {
+        let commands = Vec::from_iter(commands.into_iter().take(BATCH_COMMANDS_MAX + 1));
+        if BATCH_COMMANDS_MAX < commands.len() {
+            return Err(Error::TooMany);
+        }
+
+        let replies = self.propose_all(None, commands, Release::V0_6).await?;
+        replies.into_iter().map(with_index).collect()
     }
 
     /// Runs a linearizable query, like [`Node::read`]. It retries if the member is busy.
@@ -86,17 +122,7 @@ impl<M: StateMachine> Client<M> {
         &self,
         query: impl FnOnce(&M) -> T + Clone + Send + 'static,
     ) -> Result<T, Error> {
-        let mut target = self.target.clone();
-
-        loop {
-            let query = query.clone();
-            let read = |node: Node<M>| async move { node.read(query).await };
-
-            match target.attempt(read).await {
-                Err(Error::Unknown | Error::Rejected(_)) => sleep(BACKOFF_MIN).await,
-                result => return result,
-            }
-        }
+        self.repeat(move |node| async move { node.read(query).await }).await
     }
 
     /// Waits until `query` returns a value, and returns that value.
@@ -129,38 +155,96 @@ impl<M: StateMachine> Client<M> {
         }
     }
 
-    /// Proposes a command until its outcome is final. The `header` lets the state machine detect
+    /// Repeats a call that changes nothing, until the member has answered it.
+    async fn repeat<T, F>(&self, call: impl FnOnce(Node<M>) -> F + Clone) -> Result<T, Error>
+    where
+        F: Future<Output = Result<T, Error>>,
+    {
+        let mut target = self.target.clone();
+
+        loop {
+            let call = call.clone();
+            match target.attempt(call).await {
+                Err(Error::Unknown | Error::Rejected(_)) => {}
+                result => return result,
+            }
+            sleep(BACKOFF_MIN).await;
+        }
+    }
+
+    async fn propose_one(
+        &self,
+        key: Option<u128>,
+        command: M::Command,
+        release: Release,
+    ) -> Result<Reply<M::Reply>, Error> {
+        let mut replies = self.propose_all(key, vec![command], release).await?;
+        Ok(replies.pop().expect("each command has a reply"))
+    }
+
+    /// Applies commands in order, in a cluster that has at least `release`. Only a single command
+    /// may have a `key`.
+    async fn propose_all(
+        &self,
+        key: Option<u128>,
+        commands: Vec<M::Command>,
+        release: Release,
+    ) -> Result<Vec<Reply<M::Reply>>, Error> {
+        let Some(machine) = commands.iter().map(M::version_of).max() else { return Ok(Vec::new()) };
+        let version = self.cluster_version(Version { release, machine }).await?;
+
+        let encode = |command| Typed::<M>::encode(&command, version.release);
+        let bodies: Result<Vec<_>, _> = commands.into_iter().map(encode).collect();
+        let bodies = bodies.map_err(Error::Encoding)?;
+
+        if let Some(key) = key {
+            return self.send(RequestHeader::of_key(ClientId::new(key)), &bodies).await;
+        }
+
+        let count = u32::try_from(bodies.len()).expect("the commands of a call are limited");
+        let session = self.sessions.take(count).await;
+        let since = Index::new(self.target.node().status().applied_index);
+        self.send(session.first_header(since), &bodies).await
+    }
+
+    /// Returns the version whose format the commands must have. Fails if it is below `needed`.
+    async fn cluster_version(&self, needed: Version) -> Result<Version, Error> {
+        // A lower version may be outdated, for example while the member replays its log.
+        let known = self.target.node().status().cluster_version;
+        if known.covers(needed.highest(Version::CURRENT)) {
+            return Ok(known);
+        }
+
+        self.repeat(move |node| async move { node.checked_version(needed).await }).await
+    }
+
+    /// Proposes commands until their outcome is final. Their headers let the state machine detect
     /// repeated attempts.
     async fn send(
         &self,
-        mut header: RequestHeader,
-        command: M::Command,
-    ) -> Result<M::Reply, Error> {
-        let body = Typed::<M>::encode(&command).map_err(Error::Encoding)?;
-        let version = M::version_of(&command);
-
+        mut first: RequestHeader,
+        bodies: &[Bytes],
+    ) -> Result<Vec<Reply<M::Reply>>, Error> {
         let mut may_be_applied = false;
         let mut target = self.target.clone();
         let mut backoff = BACKOFF_MIN;
 
         loop {
-            let request = header.encode(&body);
-            let propose = |node: Node<M>| async move {
-                node.require_machine_version(version).await?;
-                node.raw.propose(request).await
-            };
+            let wrap =
+                |(sequence, body): (_, &Bytes)| RequestHeader { sequence, ..first }.encode(body);
+            let requests = (first.sequence..).zip(bodies).map(wrap).collect();
+            let propose = |node: Node<M>| async move { node.raw.propose_all(requests).await };
 
-            // The outer result comes from the member, and the inner one from the session.
+            // The outer result comes from the member, and the inner ones from the session.
             match target.attempt(propose).await {
-                Ok(Ok(reply)) => return value_of(reply),
+                Ok(outcomes) => match outcomes[0] {
+                    // The session may have been evicted, but no command of this call was applied.
+                    // It is therefore safe to retry as a new call, sent since the index `at`.
+                    Err(SessionError::Expired { at }) if !may_be_applied => first.since = Some(at),
+                    Ok(_) | Err(_) => return replies_of(outcomes),
+                },
 
-                // The session may have been evicted, but no attempt of this command was applied. It
-                // is therefore safe to retry as a new request, sent since the index `at`.
-                Ok(Err(SessionError::Expired { at })) if !may_be_applied => header.since = Some(at),
-                Ok(Err(SessionError::ReplyTooLarge { .. })) => return Err(Error::ReplyLost),
-                Ok(Err(_)) => return Err(Error::Unknown),
-
-                // A retry is safe, because the session applies the command at most once.
+                // A retry is safe, because the session applies each command at most once.
                 Err(Error::Unknown) => may_be_applied = true,
                 Err(Error::Rejected(EnqueueError::Overloaded)) => {}
                 // Keep retrying. Returning the rejection would promise that the command is never
@@ -175,9 +259,36 @@ impl<M: StateMachine> Client<M> {
     }
 }
 
+/// Returns the replies of a call, if all its commands were applied.
+fn replies_of<R>(outcomes: Vec<Result<Reply<R>, SessionError>>) -> Result<Vec<Reply<R>>, Error> {
+    let reply_of = |outcome| match outcome {
+        Ok(reply) => Ok(reply),
+        Err(SessionError::ReplyTooLarge { .. }) => Ok(Reply::Lost),
+        Err(_) => Err(Error::Unknown),
+    };
+    outcomes.into_iter().map(reply_of).collect()
+}
+
+fn value_of<R>(reply: Reply<R>) -> Result<R, Error> {
+    match reply {
+        Reply::Value { value, .. } => Ok(value),
+        Reply::Lost => Err(Error::ReplyLost),
+    }
+}
+
+fn with_index<R>(reply: Reply<R>) -> Result<Applied<R>, Error> {
+    match reply {
+        Reply::Value { value, index: Some(index) } => {
+            Ok(Applied { index: index.value(), reply: value })
+        }
+        // A key that was first used before an upgrade from 0.5 has no index.
+        Reply::Value { index: None, .. } | Reply::Lost => Err(Error::ReplyLost),
+    }
+}
+
 impl<M: StateMachine> Clone for Client<M> {
     fn clone(&self) -> Self {
-        Self { target: self.target.clone(), idle_sessions: self.idle_sessions.clone() }
+        Self { target: self.target.clone(), sessions: self.sessions.clone() }
     }
 }
 
@@ -224,40 +335,5 @@ impl<M: StateMachine> Clone for Target<M> {
             #[cfg(feature = "testing")]
             Self::TestCluster(failover) => Self::TestCluster(failover.clone()),
         }
-    }
-}
-
-/// A session in the pool.
-struct IdleSession {
-    client: ClientId,
-    last_sequence: u64,
-}
-
-/// A session in use. Dropping it returns it to the pool.
-struct Session<'a> {
-    pool: &'a Mutex<Vec<IdleSession>>,
-    client: ClientId,
-    /// The sequence number of the request in flight.
-    sequence: u64,
-}
-
-impl<'a> Session<'a> {
-    /// Takes a session from the pool for its next request. If the pool is empty, creates a session.
-    fn take(pool: &'a Mutex<Vec<IdleSession>>) -> Self {
-        let idle = pool.lock().pop();
-        match idle {
-            Some(idle) => Self { pool, client: idle.client, sequence: idle.last_sequence + 1 },
-            None => Self {
-                pool,
-                client: ClientId::new(u128::from_le_bytes(random_bytes())),
-                sequence: 1,
-            },
-        }
-    }
-}
-
-impl Drop for Session<'_> {
-    fn drop(&mut self) {
-        self.pool.lock().push(IdleSession { client: self.client, last_sequence: self.sequence });
     }
 }

@@ -4,13 +4,16 @@ pub(crate) mod backup_file;
 pub(crate) mod client;
 #[cfg(feature = "testing")]
 pub(crate) mod failover;
+pub(crate) mod lifeline;
 mod proposal;
 #[cfg(feature = "prometheus")]
 pub(crate) mod series;
+pub(crate) mod sessions;
 pub(crate) mod typed;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
+use std::marker::PhantomData;
 use std::ops::Range;
 use std::panic::resume_unwind;
 use std::path::PathBuf;
@@ -30,14 +33,16 @@ use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
 use self::backup_file::BackupError;
-use self::proposal::Proposal;
+use self::lifeline::Lifeline;
+use self::proposal::{Proposal, Proposals};
 #[cfg(doc)]
 use crate::NodeBuilder;
 use crate::config::NodeConfig;
-use crate::driver;
 use crate::driver::inbox::{Event, Inbox};
-use crate::driver::replies::{Outbox, Query, new_query};
+use crate::driver::outbox::Outbox;
+use crate::driver::replies::{Query, new_query};
 use crate::driver::timeline::Stages;
+use crate::driver::{self, AnyReply, Machine};
 use crate::error::{Error, Halted, LeadershipTransferError, StartError};
 use crate::ids::member_number;
 use crate::membership::MemberMetadata;
@@ -71,13 +76,21 @@ pub struct MemberInfo {
 ///
 /// Clones are handles to the same node. Dropping the last handle shuts the node down cleanly.
 pub struct RawNode<M: RawStateMachine> {
-    inner: Arc<Inner<M>>,
+    inner: Arc<Inner>,
+    machine: PhantomData<fn() -> M>,
+}
+
+impl<M: RawStateMachine> RawNode<M> {
+    /// Returns a handle to a member whose state machine has the type `M`.
+    pub(crate) const fn new(inner: Arc<Inner>) -> Self {
+        Self { inner, machine: PhantomData }
+    }
 }
 
 // A derived implementation would require `M: Clone`.
 impl<M: RawStateMachine> Clone for RawNode<M> {
     fn clone(&self) -> Self {
-        Self { inner: self.inner.clone() }
+        Self::new(self.inner.clone())
     }
 }
 
@@ -91,8 +104,9 @@ impl<M: RawStateMachine> fmt::Debug for RawNode<M> {
 }
 
 /// The state that the handles of a node share. Dropping it stops the node.
-struct Inner<M: RawStateMachine> {
-    inbox: Arc<Inbox<M>>,
+pub(crate) struct Inner {
+    _lifeline: Lifeline,
+    inbox: Arc<Inbox>,
     status: Arc<SharedStatus>,
     metrics: Arc<NodeMetrics>,
     peers: SharedPeers,
@@ -106,26 +120,17 @@ struct Inner<M: RawStateMachine> {
     local: LocalIdentity,
 }
 
-impl<M: RawStateMachine> Drop for Inner<M> {
-    fn drop(&mut self) {
-        self.inbox.push(Event::Stop);
-    }
-}
-
-impl<M> RawNode<M>
-where
-    M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
-{
-    /// Opens the log and starts the member. Call this in the runtime whose tasks use the node.
+impl Inner {
+    /// Opens the log and starts the member. Dropping the future stops it again.
     ///
     /// # Errors
     /// Fails if the configuration is invalid, the log cannot be opened, or a thread cannot be
     /// started.
     pub(crate) async fn start(
         config: NodeConfig,
-        machine: M,
+        machine: Machine,
         on_damage: driver::OnDamage,
-    ) -> Result<Self, StartError> {
+    ) -> Result<Arc<Self>, StartError> {
         config.check()?;
 
         let inbox = Arc::new(Inbox::new());
@@ -150,10 +155,12 @@ where
         let applied_index = shared.applied_index.subscribe();
         let (halted_sender, halted) = watch::channel(None);
 
+        let lifeline = Lifeline::new(&config, inbox.clone(), halted.clone());
         let launch = driver::Launch { config, machine, shared, on_damage };
         let local = driver::start(launch, halted_sender).await?;
 
-        let inner = Inner {
+        let inner = Self {
+            _lifeline: lifeline,
             inbox,
             status,
             metrics,
@@ -165,9 +172,14 @@ where
             has_caught_up: AtomicBool::new(false),
             local,
         };
-        Ok(Self { inner: Arc::new(inner) })
+        Ok(Arc::new(inner))
     }
+}
 
+impl<M> RawNode<M>
+where
+    M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
+{
     /// Replicates and applies a command, and returns the state machine's reply. Any member accepts
     /// commands. On success, the command is synced on a majority and applied on this member.
     ///
@@ -187,7 +199,17 @@ where
         let (waiter, reply) = oneshot::channel();
         let ticket = self.inner.inbox.propose(command, waiter);
         let proposal = Proposal::new(&self.inner.inbox, ticket, reply);
-        attempt.end(proposal.await)
+        attempt.end(proposal.await).map(downcast)
+    }
+
+    /// Like [`Self::propose`], for commands that are applied in their order. A rejection applies to
+    /// all of them. After an unknown outcome, the first ones may be applied without the others.
+    pub(crate) async fn propose_all(&self, commands: Vec<Bytes>) -> Result<Vec<M::Reply>, Error> {
+        let commands = commands.into_iter().map(check_size).collect::<Result<_, _>>()?;
+        let attempt = Attempt::new(&self.inner.metrics.proposals_failed);
+
+        let replies = Proposals::send(&self.inner.inbox, commands)?.replies().await;
+        Ok(attempt.end(replies)?.into_iter().map(downcast).collect())
     }
 
     /// Like [`Self::propose`], but calls `report` when the call ends or its future is dropped.
@@ -215,12 +237,12 @@ where
         // The reply is polled first, because an answered command need not be abandoned.
         tokio::select! {
             biased;
-            reply = &mut proposal => return attempt.end(reply),
+            reply = &mut proposal => return attempt.end(reply).map(downcast),
             () = cancelled => proposal.abandon(),
         }
 
         // Keep waiting for the reply, because a leader may already have the abandoned command.
-        attempt.end(proposal.await)
+        attempt.end(proposal.await).map(downcast)
     }
 
     /// Runs a linearizable read on the state machine (§8, thesis 6.4). The state reflects every
@@ -260,18 +282,22 @@ where
         &self,
         query: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<T, Error> {
-        // Wait for one read index after each start. The member does not know how far it had applied
-        // before a crash, but the read index is at least that high.
+        self.catch_up_once().await?;
+        self.query(query, Event::StaleQuery).await
+    }
+
+    /// Waits for one read index after each start. The member does not know how far it had applied
+    /// before a crash, but the read index is at least that high.
+    pub(crate) async fn catch_up_once(&self) -> Result<(), Error> {
         if !self.inner.has_caught_up.load(Ordering::Acquire) {
             self.linearize_within(Duration::MAX).await?;
             self.inner.has_caught_up.store(true, Ordering::Release);
         }
-
-        self.query(query, Event::StaleQuery).await
+        Ok(())
     }
 
-    /// Requests the read index that [`Self::monotonic_read`] needs. Without this call, the first
-    /// such read might come only after the member has lost its leader.
+    /// Requests the read index that [`Self::catch_up_once`] needs. Without this call, the first
+    /// stale read might come only after the member has lost its leader.
     pub(crate) fn begin_catching_up(&self) {
         drop(self.inner.inbox.ask(Event::Read));
     }
@@ -295,9 +321,9 @@ where
     async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&M) -> T + Send + 'static,
-        event: fn(Box<dyn Query<M>>) -> Event<M>,
+        event: fn(Box<dyn Query>) -> Event,
     ) -> Result<T, Error> {
-        let (query, outcome) = new_query(query);
+        let (query, outcome) = new_query(|machine: &Machine| query(machine.downcast()));
         self.inner.inbox.push(event(query));
 
         match outcome.await {
@@ -669,6 +695,12 @@ where
         self.inner.status.read()
     }
 
+    /// Returns the cause if the last attempt at a snapshot has failed.
+    #[must_use]
+    pub fn snapshot_error(&self) -> Option<String> {
+        self.inner.status.snapshot_error()
+    }
+
     /// Returns a channel with the current term and leader, which closes when the node stops.
     ///
     /// The channel is updated before any request is answered. If it shows this member as the leader
@@ -864,6 +896,11 @@ where
             Err(_) => unexpected_exit(),
         }
     }
+}
+
+/// Returns a reply with the type that its state machine has given it.
+fn downcast<R: 'static>(reply: AnyReply) -> R {
+    *reply.downcast().expect("a handle has the type of its state machine")
 }
 
 /// Returns the command, or fails if it has more than [`COMMAND_BYTES_MAX`] bytes.

@@ -2,18 +2,19 @@
 
 use std::fmt;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::sync::Arc;
 
 use bytes::Bytes;
 use futures_util::{Stream, StreamExt, stream};
 use quorate_raft::NodeId;
-use quorate_replica::sessions::{Sessions, plain};
-use quorate_replica::typed::{Reply, StateMachine, Typed};
+use quorate_replica::sessions::Sessions;
+use quorate_replica::typed::{StateMachine, Typed};
 use quorate_replica::{Upgrade, Version};
 use tokio::sync::{mpsc, watch};
 
 use super::backup_file::BackupError;
 use super::client::{Client, Target};
+use super::sessions::SessionPool;
 use super::{MemberInfo, RawNode};
 use crate::error::{Error, Halted, LeadershipTransferError};
 use crate::membership::change::{Change, ChangeError};
@@ -25,36 +26,20 @@ use crate::{ChangeErrorKind, NodeBuilder};
 
 /// A running member with the state machine `M`. Start it with [`crate::NodeBuilder`].
 ///
-/// Clones are handles to the same member. Dropping the last handle stops the member. Most calls
-/// wait while there is no leader, so wrap them in a timeout.
+/// Clones are handles to the same member, and work in any Tokio runtime. Dropping the last handle
+/// stops the member in the background. Most calls wait while there is no leader, so wrap them in a
+/// timeout.
 pub struct Node<M: StateMachine> {
     pub(crate) raw: RawNode<Sessions<Typed<M>>>,
+    pub(crate) sessions: Arc<SessionPool>,
 }
 
 /// # Commands and queries
 impl<M: StateMachine> Node<M> {
-    /// Returns a client that retries commands, and applies each exactly once. Create one client,
-    /// and clone it for your tasks.
+    /// Returns a client, which proposes commands and applies each exactly once.
     #[must_use]
     pub fn client(&self) -> Client<M> {
-        Client::new(Target::Member(self.clone()))
-    }
-
-    /// Replicates and applies a command at most once, and returns its reply. Unlike
-    /// [`Client::propose`], it caches no reply, and does not retry after an error.
-    ///
-    /// If the future is dropped, the command is applied only if a leader already has it.
-    ///
-    /// # Errors
-    /// After [`Error::Stopped`] or [`Error::Unknown`], the outcome is unknown. After any other
-    /// error, the command is never applied.
-    pub async fn propose(&self, command: M::Command) -> Result<M::Reply, Error> {
-        let version = M::version_of(&command);
-        let command = Typed::<M>::encode(&command).map_err(Error::Encoding)?;
-        self.require_machine_version(version).await?;
-
-        let outcome = self.raw.propose(plain(command)).await?;
-        value_of(outcome.expect("a command without a session has no session error"))
+        Client::new(Target::Member(self.clone()), self.sessions.clone())
     }
 
     /// Runs a linearizable query (§8, thesis 6.4). The state reflects every command that any member
@@ -95,14 +80,12 @@ impl<M: StateMachine> Node<M> {
         self.raw.linearize().await
     }
 
-    /// Fails unless the cluster runs at least the version `machine` of the state machine.
-    pub(super) async fn require_machine_version(&self, machine: u32) -> Result<(), Error> {
-        // Every cluster supports the version 0.
-        if machine == 0 {
-            return Ok(());
-        }
-
-        self.raw.require_version(Version { machine, ..Version::FIRST }).await
+    /// Returns the cluster version, which is never older than before this member's start. Fails if
+    /// it is below `needed`.
+    pub(super) async fn checked_version(&self, needed: Version) -> Result<Version, Error> {
+        self.raw.catch_up_once().await?;
+        self.raw.require_version(needed).await?;
+        Ok(self.status().cluster_version)
     }
 
     /// Runs `query` on the local state after each change, until it returns a value.
@@ -222,20 +205,6 @@ impl<M: StateMachine> Node<M> {
         self.raw.transfer_leadership(to).await
     }
 
-    /// Like [`Self::transfer_leadership`], but also suspends the
-    /// [priorities](NodeBuilder::leader_priority) of all members. A duration of zero ends an
-    /// earlier suspension.
-    ///
-    /// # Errors
-    /// As [`Self::transfer_leadership`]. A rejected transfer suspends nothing.
-    pub async fn move_leadership(
-        &self,
-        to: Option<u64>,
-        suspension: Duration,
-    ) -> Result<u64, LeadershipTransferError> {
-        self.raw.move_leadership(to, suspension).await
-    }
-
     /// Sends a request to your program on another member, without the log, and returns its reply.
     /// Heartbeats share the connection, so both should have at most a few kilobytes.
     ///
@@ -254,6 +223,18 @@ impl<M: StateMachine> Node<M> {
 
 /// # Operation
 impl<M: StateMachine> Node<M> {
+    /// Returns the id of this member.
+    #[must_use]
+    pub fn id(&self) -> u64 {
+        self.raw.id()
+    }
+
+    /// Returns the cause while the status has [`snapshot_failed`](NodeStatus::snapshot_failed).
+    #[must_use]
+    pub fn snapshot_error(&self) -> Option<String> {
+        self.raw.snapshot_error()
+    }
+
     /// Returns the role, the term, the leader and the indexes. The call never waits.
     #[must_use]
     pub fn status(&self) -> NodeStatus {
@@ -329,7 +310,7 @@ impl<M: StateMachine> Node<M> {
     /// Stops the member cleanly. Pending requests fail with [`Error::Stopped`].
     ///
     /// If the log since the last snapshot is long, the member first spends up to three seconds on
-    /// another one, so that its next start is short.
+    /// another one, so that its next start is short. It then abandons an unfinished snapshot.
     pub async fn stop(&self) -> Halted {
         self.raw.stop().await
     }
@@ -342,20 +323,12 @@ impl<M: StateMachine> Node<M> {
 
 impl<M: StateMachine> Clone for Node<M> {
     fn clone(&self) -> Self {
-        Self { raw: self.raw.clone() }
+        Self { raw: self.raw.clone(), sessions: self.sessions.clone() }
     }
 }
 
 impl<M: StateMachine> fmt::Debug for Node<M> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Node").field("status", &self.status()).finish_non_exhaustive()
-    }
-}
-
-/// Returns the result of a command that was applied.
-pub(super) fn value_of<R>(reply: Reply<R>) -> Result<R, Error> {
-    match reply {
-        Reply::Value(value) => Ok(value),
-        Reply::Lost => Err(Error::ReplyLost),
     }
 }

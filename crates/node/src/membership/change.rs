@@ -61,6 +61,7 @@ pub enum Change {
 
 /// The category of a [`ChangeError`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
 pub enum ChangeErrorKind {
     /// There is no such member.
     NotFound,
@@ -150,7 +151,7 @@ impl ChangeError {
     }
 
     fn not_found(id: NodeId) -> Self {
-        let text = format!("there is no member {:x}; check the member list", id.value());
+        let text = format!("there is no member {}; check the member list", id.label());
         Self::new(ChangeErrorKind::NotFound, text)
     }
 }
@@ -236,7 +237,7 @@ impl Plan {
         auto_promote: bool,
     ) -> Result<(), ChangeError> {
         if has_member(&members.membership, id) {
-            let text = format!("member {:x} already exists", id.value());
+            let text = format!("member {} already exists", id.label());
             return Err(ChangeError::new(ChangeErrorKind::Exists, text));
         }
         if members.removed.iter().any(|removed| removed.value() == id.value()) {
@@ -260,8 +261,8 @@ impl Plan {
             [id] => id,
             [..] => {
                 let text = format!(
-                    "member {:x} is replacing a lost data directory; retry later",
-                    member.value()
+                    "member {} is replacing a lost data directory; retry later",
+                    member.label()
                 );
                 return Err(ChangeError::new(ChangeErrorKind::NotReady, text));
             }
@@ -269,7 +270,7 @@ impl Plan {
 
         let was_learner = self.target.learners.remove(&id);
         if !was_learner {
-            let text = format!("member {:x} is already a voter", id.value());
+            let text = format!("member {} is already a voter", id.label());
             return Err(ChangeError::new(ChangeErrorKind::NotALearner, text));
         }
         self.target.voters.insert(id);
@@ -439,7 +440,7 @@ fn check_urls(members: &Members, id: NodeId, urls: &[String]) -> Result<(), Chan
     for (other, context) in others {
         let taken = super::urls(context);
         if let Some(url) = urls.iter().find(|url| taken.contains(url)) {
-            let text = format!("{url} is already the address of member {:x}", other.value());
+            let text = format!("{url} is already the address of member {}", other.label());
             return Err(ChangeError::new(ChangeErrorKind::AddressTaken, text));
         }
     }

@@ -199,6 +199,7 @@ pub struct Histogram {
 
 impl Histogram {
     /// Creates a histogram with these upper bounds, which must be in ascending order.
+    #[doc(hidden)]
     pub fn new(bounds: impl IntoIterator<Item = Duration>) -> Self {
         let bounds: Box<[_]> = bounds.into_iter().collect();
         assert!(bounds.is_sorted(), "the bounds must be in ascending order");
@@ -208,6 +209,7 @@ impl Histogram {
     }
 
     /// Records one duration.
+    #[doc(hidden)]
     pub fn record(&self, duration: Duration) {
         let bucket = self.bounds.partition_point(|bound| *bound < duration);
         self.counts[bucket].increment();

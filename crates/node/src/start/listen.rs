@@ -6,6 +6,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::thread::JoinHandle;
 use std::time::Duration;
 
 use quorate_raft::NodeId;
@@ -82,7 +83,7 @@ async fn in_own_runtime<T: Send + 'static>(
 ) -> io::Result<T> {
     let (mut sender, receiver) = oneshot::channel();
 
-    std::thread::Builder::new().name("quorate-survey".into()).spawn(move || {
+    let thread = std::thread::Builder::new().name("quorate-survey".into()).spawn(move || {
         let result = Builder::new_current_thread().enable_all().build().and_then(|runtime| {
             // Stop the work if the caller drops its future. A cancelled start must free its ports.
             let result = runtime.block_on(async {
@@ -97,7 +98,25 @@ async fn in_own_runtime<T: Send + 'static>(
         sender.send(result).ok();
     })?;
 
-    receiver.await.map_err(io::Error::other)?
+    let mut survey = SurveyThread { receiver, thread: Some(thread) };
+    (&mut survey.receiver).await.map_err(io::Error::other)?
+}
+
+/// The thread of [`in_own_runtime`], with the channel of its result.
+struct SurveyThread<T> {
+    receiver: oneshot::Receiver<T>,
+    thread: Option<JoinHandle<()>>,
+}
+
+impl<T> Drop for SurveyThread<T> {
+    /// Ends the thread, which takes only a moment. The next start could otherwise find the port
+    /// still in use.
+    fn drop(&mut self) {
+        self.receiver.close();
+        if let Some(thread) = self.thread.take() {
+            thread.join().ok();
+        }
+    }
 }
 
 /// Answers the surveys of other members, until `on_call` returns a result.

@@ -15,8 +15,10 @@ mod listen;
 mod steps;
 mod survivors;
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
 use quorate_log::Identity;
 use quorate_raft::NodeId;
 use quorate_replica::marker::{self, LEFT_BEHIND, SUPERSEDED};
@@ -37,9 +39,9 @@ use self::listen::Witness;
 use self::steps::Library;
 pub use self::steps::Steps;
 use crate::config::{Bootstrap, NodeConfig};
-use crate::driver::Damage;
+use crate::driver::{Damage, Machine};
 use crate::error::{ForceError, StartError};
-use crate::handle::RawNode;
+use crate::handle::{Inner, RawNode};
 use crate::membership::peer_urls;
 use crate::settings::ConfigError;
 use crate::storage::Storage;
@@ -106,8 +108,7 @@ pub(crate) async fn of_library(
     Ok(start.into_config())
 }
 
-/// Opens the log with the configuration that a [`Start`] has produced, and runs the member. Call
-/// this in the runtime whose tasks use the node.
+/// Opens the log with the configuration that a [`Start`] has produced, and runs the member.
 ///
 /// # Errors
 /// Fails if the configuration is invalid, the log cannot be opened, or a thread cannot be started.
@@ -115,7 +116,15 @@ pub async fn open<M>(config: NodeConfig, machine: M) -> Result<RawNode<M>, Start
 where
     M: RawStateMachine<Reply: Send + 'static> + Send + 'static,
 {
-    RawNode::start(config, machine, |config, damage| Box::pin(after_damage(config, damage))).await
+    open_any(config, Machine::new(machine)).await.map(RawNode::new)
+}
+
+/// The end of a start. It is boxed, because each caller would compile an `async fn` again.
+pub(crate) type Starting = BoxFuture<'static, Result<Arc<Inner>, StartError>>;
+
+/// Like [`open`], for a state machine of any type.
+pub(crate) fn open_any(config: NodeConfig, machine: Machine) -> Starting {
+    Box::pin(Inner::start(config, machine, |config, damage| Box::pin(after_damage(config, damage))))
 }
 
 /// Runs the start again, after the opening of the log has found `damage`. Returns the members of
@@ -258,7 +267,8 @@ impl<S: Steps> Start<S> {
         let Joined { cluster, member, urls: listed_urls, members } =
             joined.expect("a cluster lists this member");
         if self.ids == Ids::Assigned && member != self.config.member {
-            let error = ConfigError::OtherMember { id: self.config.member, found: member };
+            let error =
+                ConfigError::OtherMember { id: self.config.member.value(), found: member.value() };
             return Err(StartError::from(error).into());
         }
         if found.stored.is_some() {

@@ -12,7 +12,7 @@ use quorate_log::{Entry, EntryKind, Log, ReadJob};
 use quorate_raft::{
     ElectionTimer, Index, Instant, MemberKind, NodeId, PeerView, ReplicationState, RoleName, Status,
 };
-use quorate_replica::{RawStateMachine, Replica, Upgrade, Version};
+use quorate_replica::{Notice, RawStateMachine, Replica, Upgrade, Version};
 use serde::Serialize;
 
 use crate::ids::member_number;
@@ -34,7 +34,7 @@ use crate::storage::Storage;
 ///   "role": "follower", "term": 2, "leader": "3",
 ///   "commit_index": 17, "applied_index": 17, "last_term": 2, "last_index": 18,
 ///   "member_kind": "voter", "awaits_vote": false, "disk_full": false, "rejects_writes": false,
-///   "cluster_version": { "release": "0.5", "machine": 0 }
+///   "snapshot_failed": false, "cluster_version": { "release": "0.6", "machine": 0 }
 /// }
 /// ```
 ///
@@ -70,6 +70,9 @@ pub struct NodeStatus {
     /// True if proposals are rejected because a disk is full: the local one, the leader's, or those
     /// of a majority.
     pub rejects_writes: bool,
+    /// True if the last attempt at a snapshot has failed. The log then grows until one succeeds.
+    /// [`Node::snapshot_error`](crate::Node::snapshot_error) has the cause.
+    pub snapshot_failed: bool,
     /// True if files that only the previous snapshot needs occupy much space. Another snapshot
     /// would free that space.
     #[doc(hidden)]
@@ -82,6 +85,7 @@ pub struct NodeStatus {
 
 /// A term and its leader, as one member knows them at one moment.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
 pub struct Leadership {
     /// The current term.
     pub term: u64,
@@ -133,6 +137,9 @@ pub(crate) struct SharedStatus {
     disk_full: AtomicBool,
     rejects_writes: AtomicBool,
     has_replaced_files: AtomicBool,
+    /// True while `snapshot_error` is set, so that reading the status takes no lock.
+    snapshot_failed: AtomicBool,
+    snapshot_error: Mutex<Option<String>>,
     cluster_version: AtomicU64,
     upgrade: Mutex<Upgrade>,
     priorities: Mutex<Priorities>,
@@ -204,6 +211,25 @@ impl SharedStatus {
         self.full.lock().clone_from(&space.full);
     }
 
+    /// Publishes the outcome of a snapshot.
+    pub(crate) fn on_notice(&self, notice: &Notice) {
+        let error = if let Notice::NotTaken { error } = notice {
+            Some(error.to_string())
+        } else if matches!(notice, Notice::Taken { .. }) {
+            None
+        } else {
+            return;
+        };
+
+        let has_failed = error.is_some();
+        *self.snapshot_error.lock() = error;
+        self.snapshot_failed.store(has_failed, Ordering::Release);
+    }
+
+    pub(crate) fn snapshot_error(&self) -> Option<String> {
+        self.snapshot_error.lock().clone()
+    }
+
     pub(crate) fn publish_versions(&self, cluster: Version, upgrade: Upgrade) {
         self.cluster_version.store(cluster.to_number(), Ordering::Relaxed);
         *self.upgrade.lock() = upgrade;
@@ -261,6 +287,7 @@ impl SharedStatus {
             awaits_vote: member_kind & AWAITS_VOTE != 0,
             disk_full: self.disk_full.load(Ordering::Relaxed),
             rejects_writes: self.rejects_writes.load(Ordering::Relaxed),
+            snapshot_failed: self.snapshot_failed.load(Ordering::Acquire),
             has_replaced_files: self.has_replaced_files.load(Ordering::Relaxed),
             cluster_version: Version::from_number(self.cluster_version.load(Ordering::Relaxed)),
         }

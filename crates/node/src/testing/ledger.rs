@@ -4,8 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use quorate_raft::Index;
-use quorate_replica::typed::Witness;
+use quorate_replica::typed::{Order, Witness};
 
 /// The record of the replies and of the first divergence, which all members share.
 #[derive(Clone, Debug, Default)]
@@ -15,8 +14,8 @@ pub(super) struct Ledger {
 
 #[derive(Debug, Default)]
 struct Findings {
-    /// The hash of the first reply at each index.
-    replies: BTreeMap<Index, u64>,
+    /// The hash of the first reply at each index, for each treatment of the order.
+    replies: BTreeMap<(u64, Order), u64>,
     divergence: Option<String>,
 }
 
@@ -28,8 +27,8 @@ impl Ledger {
 }
 
 impl Witness for Ledger {
-    fn agrees(&mut self, index: Index, reply: u64) -> bool {
-        let first_reply = *self.findings.lock().replies.entry(index).or_insert(reply);
+    fn agrees(&mut self, index: u64, order: Order, reply: u64) -> bool {
+        let first_reply = *self.findings.lock().replies.entry((index, order)).or_insert(reply);
         first_reply == reply
     }
 

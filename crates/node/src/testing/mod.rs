@@ -9,6 +9,7 @@ mod ledger;
 mod upgrade;
 
 use std::fmt;
+use std::sync::Arc;
 use std::time::Duration;
 
 use quorate_replica::typed::{StateMachine, Typed};
@@ -65,7 +66,7 @@ impl<M: StateMachine> Cluster<M> {
         }
 
         let members = Failover::new(nodes);
-        let client = Client::new(Target::TestCluster(members.clone()));
+        let client = Client::new(Target::TestCluster(members.clone()), Arc::default());
         Self { network, ledger, members, client, new: Box::new(new) }
     }
 
@@ -217,7 +218,8 @@ async fn start<M: StateMachine>(network: &Network, id: u64, machine: Typed<M>) -
 async fn stop<M: StateMachine>(id: u64, node: &Node<M>) {
     // Write a trial snapshot, so that an error fails the test. The member itself would only log the
     // error, and restart from its log.
-    if let Ok(write) = node.raw.stale_read(|sessions| sessions.machine().machine().snapshot()).await
+    if let Ok(write) =
+        node.raw.stale_read(|sessions| sessions.machine().machine().write_snapshot()).await
         && let Err(error) = write(&mut std::io::sink())
     {
         panic!("member {id} cannot write a snapshot: {error}");

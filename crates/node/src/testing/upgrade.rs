@@ -4,9 +4,9 @@ use std::fmt::Debug;
 use std::future::Future;
 
 use bytes::Bytes;
-use quorate_replica::RawStateMachine;
 use quorate_replica::sessions::{ClientId, RequestHeader, SavedReply, Sessions};
 use quorate_replica::typed::{Reply, StateMachine, Typed, are_equivalent};
+use quorate_replica::{RawStateMachine, Release};
 use tokio::time::timeout;
 
 use super::{Cluster, Network, TEST_TIMEOUT, assert_not_failed, start, stop};
@@ -133,7 +133,7 @@ struct Encoded {
 
 impl Encoded {
     fn of<M: StateMachine>(position: usize, command: &M::Command) -> Self {
-        match Typed::<M>::encode(command) {
+        match Typed::<M>::encode(command, Release::CURRENT) {
             Ok(bytes) => Self { position, bytes },
             Err(reason) => panic!("{}", Error::Encoding(reason)),
         }
@@ -317,9 +317,10 @@ impl<Old: StateMachine, New: StateMachine> UpgradeTest<'_, Old, New> {
 
 /// Returns whether the program `M` reads two encoded replies as the same one.
 fn are_equal_for<M: StateMachine>(one: &[u8], other: &[u8]) -> bool {
-    let Some(one) = Reply::<M::Reply>::load(one) else { return false };
-    let Some(other) = Reply::<M::Reply>::load(other) else { return false };
-    are_equivalent(&saved(one), &saved(other))
+    let [one, other] = [one, other].map(Reply::<M::Reply>::load);
+    let Some(Reply::Value { value: one, .. }) = one else { return false };
+    let Some(Reply::Value { value: other, .. }) = other else { return false };
+    are_equivalent(&one, &other)
 }
 
 /// Returns `machine` with the state of a snapshot. `program` is its name in a report.

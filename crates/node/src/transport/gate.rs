@@ -480,7 +480,7 @@ fn has_other_leader(leaders: &BTreeSet<NodeId>, from: NodeId, known: &PeerUrls) 
 /// The reason why a caller is not accepted as the member that it claims to be.
 #[derive(Debug, thiserror::Error)]
 enum Denial {
-    #[error("{:x} is not a member of the cluster; add it first", .0.value())]
+    #[error("{} is not a member of the cluster; add it first", .0.label())]
     NotAMember(NodeId),
     /// The caller's certificate or tunnel does not fit the member.
     #[error("{0}")]

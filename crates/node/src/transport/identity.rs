@@ -148,12 +148,12 @@ fn names_own_url(metadata: &MetadataMap, local: &LocalIdentity) -> bool {
 /// [`OTHER_CLUSTER`], which makes the caller log a text on which deployment scripts delete its data
 /// directory. The caller may hold the history that must survive.
 pub(super) fn other_history(route: Route, conflict: HistoryConflict) -> Status {
-    let from = route.from.value();
-    let to = route.to.value();
+    let from = route.from.label();
+    let to = route.to.label();
     let HistoryConflict { own, peer } = conflict;
     let advice = conflict.advice();
 
-    let text = format!("member {from:x} has {peer}, but member {to:x} has {own}. {advice}");
+    let text = format!("member {from} has {peer}, but member {to} has {own}. {advice}");
     Status::failed_precondition(text)
 }
 
@@ -296,15 +296,16 @@ pub(super) fn admit(
         return Err(wrong_receiver(to, local.member, is_removed(to)));
     }
 
+    let caller = from.label();
     if from_number == local.member.value() {
         return Err(Status::failed_precondition(format!(
-            "member {from_number:x} calls itself: each member needs its own name and peer URL in \
+            "member {caller} calls itself: each member needs its own name and peer URL in \
              the initial members"
         )));
     }
     if is_removed(from) {
         let text = format!(
-            "member {from_number:x} was removed from the cluster, or runs on a data directory that \
+            "member {caller} was removed from the cluster, or runs on a data directory that \
              was replaced"
         );
         return Err(flagged(REMOVED, text));
@@ -315,21 +316,21 @@ pub(super) fn admit(
 
 /// Returns the rejection of a call that is meant for the member `to`, but has reached `own`.
 fn wrong_receiver(to: NodeId, own: NodeId, was_removed: bool) -> Status {
-    let to = to.value();
-    let own = own.value();
+    let to = to.label();
+    let own = own.label();
 
     // Omit the flag `OTHER_MEMBER` if the addressee was removed, because the caller merely lags
     // behind. With the flag, this member would log `ID_MISMATCH`, which makes deployment scripts
     // delete its data.
     if was_removed {
         return Status::failed_precondition(format!(
-            "member {to:x} was removed, and member {own:x} now has its peer URL; the caller \
+            "member {to} was removed, and member {own} now has its peer URL; the caller \
              notices this once it has caught up"
         ));
     }
 
     let text = format!(
-        "this is member {own:x}, not member {to:x}: a peer URL of the initial members leads to the \
+        "this is member {own}, not member {to}: a peer URL of the initial members leads to the \
          wrong member, or the two members have moved"
     );
     flagged(OTHER_MEMBER, text)
@@ -366,9 +367,9 @@ fn explain_cluster_mismatch(
     // If the caller has the id that this cluster was founded with, this member belongs to a new
     // cluster that was forced from the caller's. Nothing else changes a cluster's id.
     if caller_cluster == *founded {
-        let member = member.value();
+        let member = member.label();
         return format!(
-            "member {member:x} belongs to the cluster {cluster:x}, which began when a member of \
+            "member {member} belongs to the cluster {cluster:x}, which began when a member of \
              the caller's cluster {caller_cluster:x} forced a new cluster: both clusters keep \
              running, each with its own data. Keep one of them"
         );

@@ -100,3 +100,23 @@ impl StateMachine for Groups {
 async fn equal_states_with_different_encodings_pass() {
     exercise::<Groups>().await;
 }
+
+/// Returns its jobs in the order of a hash set.
+#[derive(Clone, Default, Serialize, Deserialize)]
+struct Jobs(HashSet<u64>);
+
+impl StateMachine for Jobs {
+    type Command = u64;
+    type Reply = Vec<u64>;
+
+    fn apply(&mut self, number: u64) -> Vec<u64> {
+        self.0.insert(number);
+        self.0.iter().copied().collect()
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn replies_that_differ_only_in_their_order_fail_the_test() {
+    let failure = failure_of::<Jobs>().await;
+    assert!(failure.contains("different repl"), "{failure}");
+}

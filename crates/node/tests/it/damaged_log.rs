@@ -51,7 +51,7 @@ impl Hosts {
             nodes.push(hosts.start(id).await.unwrap());
         }
         for _ in 0..COMMANDS {
-            timeout(TIMEOUT, nodes[0].propose(())).await.unwrap().unwrap();
+            timeout(TIMEOUT, nodes[0].client().propose(())).await.unwrap().unwrap();
         }
         for node in nodes {
             node.stop().await;

@@ -10,6 +10,8 @@ use quorate_node::internal::{Command, OpenError, RawNode, RawStateMachine, Reply
 use quorate_node::{Error, Halted, NodeBuilder, StartError, WriteSnapshot};
 use tokio::time::timeout;
 
+use crate::open_error;
+
 const TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The total size of all commands. A faulty instance adds one extra byte per command.
@@ -112,5 +114,5 @@ async fn a_diverged_member_stops_with_a_reason() {
     // The faulty member refuses to start again.
     let again = start(dir.path(), 3, &addresses, TcpListener::bind("127.0.0.1:0").unwrap()).await;
     let rejected = again.expect_err("it is still wrong");
-    assert!(matches!(rejected, StartError::Open(OpenError::Diverged { .. })), "{rejected}");
+    assert!(matches!(open_error(&rejected), OpenError::Diverged { .. }), "{rejected}");
 }

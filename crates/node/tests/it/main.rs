@@ -3,11 +3,13 @@
 mod audit;
 mod damaged_log;
 mod diverged;
+mod lifetime;
 mod membership;
 mod migration;
 mod mistakes;
 mod node;
 mod on_disk;
+mod positions;
 mod status;
 mod typed;
 mod upgrade;
@@ -15,8 +17,8 @@ mod upgrade;
 use std::panic::AssertUnwindSafe;
 
 use futures_util::FutureExt;
-use quorate_node::internal::{RawNode, RawStateMachine};
-use quorate_node::{LeadershipTransferError, TransferError};
+use quorate_node::internal::{OpenError, RawNode, RawStateMachine};
+use quorate_node::{LeadershipTransferError, StartError, TransferError};
 
 /// Transfers leadership as soon as the target has caught up after its start.
 async fn transfer<M: RawStateMachine<Reply = usize> + Send + 'static>(
@@ -36,4 +38,10 @@ async fn failure_of(test: impl Future<Output = ()>) -> String {
     let outcome = AssertUnwindSafe(test).catch_unwind().await;
     let panic = outcome.expect_err("the test fails");
     *panic.downcast().expect("the panic has a formatted text")
+}
+
+/// Returns the replica's reason for a failed start. Panics if the start has failed otherwise.
+fn open_error(error: &StartError) -> &OpenError {
+    let StartError::Open(cause) = error else { panic!("{error}") };
+    cause.of_replica()
 }

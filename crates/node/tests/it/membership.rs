@@ -63,7 +63,9 @@ fn listener() -> (String, TcpListener) {
 /// entries before a snapshot.
 fn builder(dir: &TempDir, id: u64) -> NodeBuilder {
     let timing = Timing::new(Duration::from_millis(50), Duration::from_secs(1));
-    let snapshots = SnapshotPolicy { log_bytes: 8 << 20, trailing_bytes: 0, ..Default::default() };
+    let mut snapshots = SnapshotPolicy::default();
+    snapshots.log_bytes = 8 << 20;
+    snapshots.trailing_bytes = 0;
     let node = NodeBuilder::new(id, dir.path().join(id.to_string()));
     node.timing(timing).snapshots(snapshots)
 }

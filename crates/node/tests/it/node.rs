@@ -235,7 +235,7 @@ async fn leadership_is_transferred_to_the_target() {
 
     // The old leader rejects another transfer, and names its successor.
     let rejected = leader.transfer_leadership(None).await;
-    let leader = Some(NodeId::new(follower));
+    let leader = Some(follower);
     assert_eq!(
         rejected,
         Err(LeadershipTransferError::Rejected(TransferError::NotLeader { leader }))

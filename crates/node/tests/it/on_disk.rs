@@ -13,6 +13,8 @@ use quorate_node::{
     Error, Halted, Node, NodeBuilder, OnDisk, OnDiskStateMachine, Record, StartError, WriteSnapshot,
 };
 
+use crate::open_error;
+
 /// An idempotency key, by which a member recognizes the retry of a command.
 const KEY: u128 = 7;
 
@@ -225,7 +227,7 @@ async fn a_reply_that_is_too_large_for_a_record_is_lost_at_every_member() {
 async fn only_one_member_writes_a_snapshot_for_a_peer_whose_state_is_foreign() {
     let (cluster, databases) = cluster().await;
     let (other_cluster, foreign) = self::cluster().await;
-    other_cluster.node(1).propose(1000).await.unwrap();
+    other_cluster.node(1).client().propose(1000).await.unwrap();
 
     // Take several checkpoints in both clusters, so that the databases no longer have the records
     // of their first commands.
@@ -272,7 +274,7 @@ async fn a_foreign_state_is_replaced_whether_it_is_behind_or_ahead_of_the_log() 
             [(&cluster, own_count, 1), (&other_cluster, foreign_count, 1000)]
         {
             for _ in 0..count {
-                cluster.node(1).propose(amount).await.unwrap();
+                cluster.node(1).client().propose(amount).await.unwrap();
             }
             sum_at(&cluster.node(1)).await;
         }
@@ -320,9 +322,9 @@ async fn a_database_with_the_wrong_data_directory_is_refused_and_left_unchanged(
     // `database` fits neither an empty data directory nor "b".
     let before = format!("{database:?}");
     let error = single.start("new", &database).await.unwrap_err();
-    assert!(matches!(error, StartError::Open(OpenError::StateWithoutLog { .. })), "{error}");
+    assert!(matches!(open_error(&error), OpenError::StateWithoutLog { .. }), "{error}");
     let error = single.start("b", &database).await.unwrap_err();
-    assert!(matches!(error, StartError::Open(OpenError::StateMismatch { .. })), "{error}");
+    assert!(matches!(open_error(&error), OpenError::StateMismatch { .. }), "{error}");
 
     assert_eq!(format!("{database:?}"), before);
     assert_eq!(single.add_one("a", &database).await, 5);
@@ -338,13 +340,13 @@ async fn a_backup_fills_an_empty_state_but_never_overwrites_a_later_one() {
     let node = single.start("old", &database).await.unwrap();
     node.client().propose_with_key(KEY, 1).await.unwrap();
     node.backup(&backup).await.unwrap();
-    node.propose(100).await.unwrap();
+    node.client().propose(100).await.unwrap();
     node.stop().await;
 
     // The old database already has a command that is newer than the backup.
     single.builder("new").restore(&backup).unwrap();
     let error = single.start("new", &database).await.unwrap_err();
-    assert!(matches!(error, StartError::Open(OpenError::StateAfterBackup { .. })), "{error}");
+    assert!(matches!(open_error(&error), OpenError::StateAfterBackup { .. }), "{error}");
     assert_eq!(database.0.lock().sum, 101);
 
     // An empty database receives the backup's state and its stored replies, but only once.
@@ -380,7 +382,7 @@ async fn a_database_with_other_data_is_refused_and_left_unchanged() {
     {
         for _ in 0..2 {
             let error = single.start(name, &other).await.unwrap_err();
-            assert!(matches!(error, StartError::Open(OpenError::StateWithOtherData)), "{error}");
+            assert!(matches!(open_error(&error), OpenError::StateWithOtherData), "{error}");
         }
 
         assert_eq!(format!("{other:?}"), before);
@@ -393,7 +395,7 @@ async fn a_restore_that_has_left_data_without_a_record_is_repeated() {
     let (cluster, databases) = cluster().await;
     let (other_cluster, others) = self::cluster().await;
     for cluster in [&cluster, &other_cluster] {
-        cluster.node(1).propose(3).await.unwrap();
+        cluster.node(1).client().propose(3).await.unwrap();
     }
 
     // With the database of another cluster, the member needs a peer's snapshot.
@@ -421,7 +423,7 @@ async fn a_failure_of_the_database_stops_the_member_and_loses_no_command() {
     database.0.lock().is_broken = true;
 
     let node = single.start("a", &database).await.unwrap();
-    assert_eq!(node.propose(10).await, Err(Error::Stopped));
+    assert_eq!(node.client().propose(10).await, Err(Error::Stopped));
     let reason = node.stopped().await.to_string();
     assert!(reason.contains("`commit`"), "{reason}");
     assert!(reason.contains("the volume is full"), "{reason}");

@@ -48,6 +48,7 @@ async fn the_fields_of_a_status_keep_their_names_and_types() {
         "awaits_vote": false,
         "disk_full": false,
         "rejects_writes": true,
+        "snapshot_failed": false,
         "cluster_version": { "release": "0.10", "machine": 7 },
     });
     assert_eq!(json!(status), expected);

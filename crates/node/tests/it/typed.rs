@@ -100,13 +100,14 @@ async fn all_calls_succeed_even_past_the_limits_of_a_member() {
         async move { client.propose(Change::Push(number)).await }
     };
 
-    // So many calls exceed a member's limit on pending proposals, and evict each other's sessions.
+    // So many calls exceed a member's limit on pending proposals, and the number of sessions.
     let call_count = 17_000;
     let calls: JoinSet<_> = (0..call_count).map(push).collect();
     let results = calls.join_all().await;
 
     assert!(results.iter().all(Result::is_ok));
     assert_eq!(client.read(|list| list.0.len() as u64).await, Ok(call_count));
+    assert!(client.node().status().last_index < call_count + 10, "no call was repeated");
 }
 
 #[tokio::test(start_paused = true)]
@@ -147,7 +148,15 @@ async fn a_proposed_command_that_cannot_be_decoded_is_refused() {
     // The member refuses a command that it cannot decode itself, and keeps running.
     let refused = node.client().propose(Change::Unreadable).await;
     assert!(matches!(refused, Err(Error::Encoding(_))), "{refused:?}");
-    assert_eq!(node.propose(Change::Push(1)).await.unwrap(), "1");
+    assert_eq!(node.client().propose(Change::Push(1)).await.unwrap(), "1");
+}
+
+#[tokio::test(start_paused = true)]
+async fn an_error_has_an_id_as_the_program_wrote_it() {
+    let node = Cluster::start(1, List::default).await.node(1);
+
+    let error = node.remove(17).await.unwrap_err().to_string();
+    assert!(error.contains("no member 17;"), "{error}");
 }
 
 #[tokio::test(start_paused = true)]
@@ -282,7 +291,7 @@ async fn members_share_the_ports_of_their_programs_and_restart_behind_them() {
     for id in 1..=3 {
         join_all(nodes.iter().map(list)).await;
         nodes.remove(0).stop().await;
-        timeout(TIMEOUT, nodes[0].propose(Change::Push(id))).await.unwrap().unwrap();
+        timeout(TIMEOUT, nodes[0].client().propose(Change::Push(id))).await.unwrap().unwrap();
         nodes.push(start(id).await);
     }
 
@@ -357,18 +366,20 @@ async fn a_proposal_is_not_sent_again_after_its_caller_has_given_up() {
     let cluster = Cluster::start(3, List::default).await;
     let follower = cluster.leader().await % 3 + 1;
     let node = cluster.node(follower);
-    node.propose(Change::Push(1)).await.unwrap();
+    node.client().propose(Change::Push(1)).await.unwrap();
 
     // Two proposals time out at the isolated follower. It forwards the first one, which the
     // partition drops. By the time of the second one, it knows no leader. Neither may be sent after
     // the partition ends.
     cluster.partition([follower]);
     for number in [2, 3] {
-        timeout(Duration::from_secs(5), node.propose(Change::Push(number))).await.unwrap_err();
+        timeout(Duration::from_secs(5), node.client().propose(Change::Push(number)))
+            .await
+            .unwrap_err();
     }
 
     cluster.heal();
-    node.propose(Change::Push(4)).await.unwrap();
+    node.client().propose(Change::Push(4)).await.unwrap();
     assert_eq!(list(&node).await, [1, 4]);
 }
 
@@ -417,7 +428,7 @@ async fn a_stale_read_waits_only_until_its_member_has_caught_up_once() {
     let cluster = Cluster::start(3, List::default).await;
     let stale_length =
         async || timeout(TIMEOUT, cluster.node(1).stale_read(|list| list.0.len())).await.ok();
-    cluster.node(1).propose(Change::Push(1)).await.unwrap();
+    cluster.node(1).client().propose(Change::Push(1)).await.unwrap();
 
     // Member 1 restarts without a leader, so it cannot apply the command that it applied before.
     cluster.crash(1).await;

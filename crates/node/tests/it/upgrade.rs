@@ -87,7 +87,7 @@ async fn a_new_version_takes_effect_only_once_it_is_finalized() {
     // While member 3 has the old version, the new command and the finalization are refused.
     let refused = Err(Error::NeedsUpgrade { needed: version(1), current: version(0) });
     assert_eq!(one.client().propose(Command::CountTen).await, refused);
-    assert_eq!(two.propose(Command::CountTen).await, refused);
+    assert_eq!(two.client().propose(Command::CountTen).await, refused);
     assert_eq!(one.finalize_upgrade().await.unwrap_err().kind, ChangeErrorKind::NotUpgraded);
     assert_eq!(one.upgrade(), Upgrade::Waiting { target: version(1), members: vec![3] });
 
@@ -105,7 +105,7 @@ async fn a_new_version_takes_effect_only_once_it_is_finalized() {
     // After the finalization, the new command is accepted.
     assert_eq!(three.finalize_upgrade().await, Ok(version(1)));
     assert_eq!(count(&one).await, 6);
-    assert_eq!(two.propose(Command::CountTen).await, Ok(16));
+    assert_eq!(two.client().propose(Command::CountTen).await, Ok(16));
 
     // The old version can no longer run, but the new one still can.
     three.stop().await;
@@ -175,6 +175,37 @@ async fn the_backup_of_each_release_is_restored_with_its_sessions() {
 }
 
 #[tokio::test]
+async fn a_cluster_of_0_5_keeps_its_format_until_it_is_finalized() {
+    let root = tempfile::tempdir().unwrap();
+    let address = ports::free_address();
+    let builder = || NodeBuilder::new(1, root.path().join("1")).members([(1, &address)]);
+    builder().restore(concat!(env!("CARGO_MANIFEST_DIR"), "/tests/releases/0.5")).unwrap();
+    let node = start::<1>(builder()).await;
+    let client = node.client();
+
+    // Returns whether a backup has the state with the header of 0.6.
+    let has_new_format = async || {
+        let file = root.path().join("backup");
+        node.backup(&file).await.unwrap();
+        let header = b"\xc1\x01\x81\xa5count";
+        fs::read(file).unwrap().windows(header.len()).any(|bytes| bytes == header)
+    };
+
+    assert_eq!(count(&node).await, 21);
+    assert!(!has_new_format().await);
+    let refused = client.propose_indexed(None, Command::Count).await;
+    assert!(matches!(refused, Err(Error::NeedsUpgrade { .. })), "{refused:?}");
+
+    node.finalize_upgrade().await.unwrap();
+    assert_eq!(client.propose_indexed(None, Command::Count).await.unwrap().reply, 22);
+    assert!(has_new_format().await);
+
+    // The reply from 0.5 is still known, but it has no index.
+    assert_eq!(client.propose_with_key(KEY, Command::CountTen).await, Ok(10));
+    assert_eq!(client.propose_indexed(Some(KEY), Command::CountTen).await, Err(Error::ReplyLost));
+}
+
+#[tokio::test]
 async fn a_backup_keeps_its_version() {
     let root = tempfile::tempdir().unwrap();
     let address = ports::free_address();
@@ -198,7 +229,8 @@ async fn a_backup_keeps_its_version() {
     // Only the new program can start from the new backup.
     builder("c").restore(&new).unwrap();
     let refused = builder("c").start(Counter::<0>::default()).await;
-    assert!(matches!(refused, Err(StartError::Open(OpenError::Version(_)))), "{refused:?}");
+    let Err(StartError::Open(cause)) = refused else { panic!("{refused:?}") };
+    assert!(matches!(cause.of_replica(), OpenError::Version(_)), "{cause}");
     let node = start::<1>(builder("c")).await;
     assert_eq!(count_ten(&node).await, Some(12));
 }

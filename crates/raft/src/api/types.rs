@@ -4,6 +4,7 @@
 //! can reach 2^64 entries.
 
 use core::fmt;
+use core::sync::atomic::{AtomicBool, Ordering};
 use core::time::Duration;
 
 macro_rules! number {
@@ -79,6 +80,12 @@ impl NodeId {
         self.number
     }
 
+    /// Returns the number of the member, for a text that an operator reads.
+    #[must_use]
+    pub const fn label(self) -> MemberLabel {
+        MemberLabel(self.number)
+    }
+
     /// Returns the id of the data directory, or 0 if it has no id.
     #[must_use]
     pub const fn directory(self) -> u64 {
@@ -89,6 +96,30 @@ impl NodeId {
 impl fmt::Display for NodeId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.number.fmt(f)
+    }
+}
+
+/// The number of a member, which is printed as this program's operators write it.
+#[derive(Clone, Copy, Debug)]
+pub struct MemberLabel(pub u64);
+
+/// The notation of all labels. It affects only texts, and never a decision.
+static IS_HEXADECIMAL: AtomicBool = AtomicBool::new(false);
+
+impl MemberLabel {
+    /// Lets this process print the numbers in hexadecimal, as etcd does. The default is decimal,
+    /// because that is how a program that embeds the library writes them.
+    pub fn use_hexadecimal() {
+        IS_HEXADECIMAL.store(true, Ordering::Relaxed);
+    }
+}
+
+impl fmt::Display for MemberLabel {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        if IS_HEXADECIMAL.load(Ordering::Relaxed) {
+            return write!(f, "{:x}", self.0);
+        }
+        self.0.fmt(f)
     }
 }
 

@@ -231,7 +231,7 @@ impl Rival {
     fn statement(&self) -> String {
         match self {
             Self::Member { peer, theirs } => {
-                format!("member {:x} has {theirs} of the same cluster", peer.value())
+                format!("member {} has {theirs} of the same cluster", peer.label())
             }
             Self::Etcd { urls } => {
                 format!("the etcd member at {urls:?} still runs a cluster with the same id")

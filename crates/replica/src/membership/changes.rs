@@ -111,9 +111,9 @@ pub enum ChangeRejected {
     Core(#[from] ChangeError),
     /// The change would reuse the id of a removed member.
     #[error(
-        "member {:x} was removed before, and ids cannot be reused; add it with a new id and an \
+        "member {} was removed before, and ids cannot be reused; add it with a new id and an \
          empty data directory",
-        member.value()
+        member.label()
     )]
     WasRemoved {
         /// The removed member.
@@ -121,9 +121,9 @@ pub enum ChangeRejected {
     },
     /// A context exceeds [`CONTEXT_BYTES_MAX`].
     #[error(
-        "the metadata of member {:x} has {bytes} bytes, but the limit is {CONTEXT_BYTES_MAX}; use \
+        "the metadata of member {} has {bytes} bytes, but the limit is {CONTEXT_BYTES_MAX}; use \
          fewer or shorter addresses",
-        member.value()
+        member.label()
     )]
     ContextTooLarge {
         /// The member that the context describes.
@@ -132,22 +132,22 @@ pub enum ChangeRejected {
         bytes: usize,
     },
     /// A context was supplied for a node that is not in the requested membership.
-    #[error("{:x} is not a member of the requested membership", member.value())]
+    #[error("{} is not a member of the requested membership", member.label())]
     NotAMember {
         /// The node that the context describes.
         member: NodeId,
     },
     /// A consistency check must first confirm the state of a new voter, and has been started.
-    #[error("the state of learner {:x} is being compared with the voters'; retry", member.value())]
+    #[error("the state of learner {} is being compared with the voters'; retry", member.label())]
     Comparing {
         /// The new voter.
         member: NodeId,
     },
     /// No consistency check has confirmed the state of a new voter in time.
     #[error(
-        "learner {:x} has not shown the same state as a majority of the voters; retry later, and \
+        "learner {} has not shown the same state as a majority of the voters; retry later, and \
          check the members' logs if this repeats",
-        member.value()
+        member.label()
     )]
     Unconfirmed {
         /// The new voter.
@@ -155,8 +155,9 @@ pub enum ChangeRejected {
     },
     /// A member does not support the version to which the cluster should be upgraded.
     #[error(
-        "member {member:x} does not support version {target}, or does not respond; start it with \
-         the new release, or remove it"
+        "member {} does not support version {target}, or does not respond; start it with \
+         the new release, or remove it",
+        NodeId::new(*member).label()
     )]
     NotUpgraded {
         /// The number of the first such member.

@@ -145,6 +145,10 @@ impl<R: SavedReply> SavedReply for Attempt<R> {
         }
     }
 
+    fn save_within(&self, bytes_max: u64, out: &mut Vec<u8>) -> bool {
+        self.0.as_ref().is_none_or(|reply| reply.save_within(bytes_max, out))
+    }
+
     fn load(bytes: &[u8]) -> Option<Self> {
         R::load(bytes).map(|reply| Self(Some(reply)))
     }

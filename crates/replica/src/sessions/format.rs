@@ -184,6 +184,7 @@ fn load_sessions(from: &mut dyn Read, table: &mut Table) -> io::Result<()> {
         let is_next = sessions.last().is_none_or(|(last, _)| *last < client);
         ensure(is_next, "the sessions are not in order")?;
         table.bytes += session.bytes;
+        table.replies += number(session.cached.len());
         sessions.push((client, session));
     }
 

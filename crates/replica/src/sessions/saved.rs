@@ -22,6 +22,20 @@ pub trait SavedReply: Sized + Send + 'static {
     /// Appends the encoded reply to `out`.
     fn save(&self, out: &mut Vec<u8>);
 
+    /// Like [`Self::save`], but returns false if the reply exceeds `bytes_max`. `out` may then end
+    /// with a part of it. Override this method if only the encoding reveals the length.
+    fn save_within(&self, bytes_max: u64, out: &mut Vec<u8>) -> bool {
+        let length = self.saved_len();
+        if bytes_max < number(length) {
+            return false;
+        }
+
+        let start = out.len();
+        self.save(out);
+        assert_eq!(out.len() - start, length, "saved_len must match the output of save");
+        true
+    }
+
     /// Decodes a reply. Returns `None` unless `bytes` contains exactly one valid reply. The result
     /// must equal the saved reply and have the same encoded length.
     ///
@@ -108,13 +122,8 @@ impl Saved {
         bytes_max: u64,
         buffer: &mut Vec<u8>,
     ) -> Option<Self> {
-        let length = reply.saved_len();
-        (number(length) <= bytes_max).then(|| {
-            buffer.clear();
-            reply.save(buffer);
-            assert_eq!(buffer.len(), length, "saved_len must match the output of save");
-            Self::new(buffer)
-        })
+        buffer.clear();
+        reply.save_within(bytes_max, buffer).then(|| Self::new(buffer))
     }
 
     pub(super) fn new(bytes: &[u8]) -> Self {

@@ -90,6 +90,8 @@ pub(super) struct Table {
     /// The sessions. Their LRU order equals the order of `last_used`.
     pub(super) sessions: Lru,
     pub(super) bytes: u64,
+    /// The number of cached replies in all sessions.
+    pub(super) replies: u64,
     /// The highest index at which any evicted session was used.
     pub(super) evicted_through: Index,
     /// The running hash of all commands and evictions.
@@ -113,6 +115,7 @@ impl Table {
             limits,
             sessions: Lru::default(),
             bytes: 0,
+            replies: 0,
             evicted_through: Index::ZERO,
             hash: digest::EMPTY,
             buffer: Vec::new(),
@@ -134,14 +137,17 @@ impl Table {
     /// Drops the oldest replies if their total size exceeds `bytes_max`. Their requests remain
     /// known.
     pub(super) fn drop_replies_above(&mut self, bytes_max: u64) {
-        if self.bytes <= bytes_max {
+        // Dropping a reply does not free its overhead. If that counted, the leftovers of many old
+        // sessions could keep the table above the limit forever.
+        let overhead = self.replies * Limits::REPLY_OVERHEAD;
+        if self.bytes - overhead <= bytes_max {
             return;
         }
 
         // Drop replies until only three quarters of the limit are used. Otherwise each of the next
         // commands would visit all sessions again.
         for slot in self.sessions.oldest_first() {
-            if self.bytes <= bytes_max / 4 * 3 {
+            if self.bytes - overhead <= bytes_max / 4 * 3 {
                 return;
             }
             self.bytes -= self.sessions.session(slot).drop_replies();
@@ -212,8 +218,9 @@ impl Table {
         let session = self.sessions.session(slot);
         session.last_used = at;
 
-        let released = session.acknowledge(header.acknowledged);
-        self.bytes -= released;
+        let replies_before = session.cached.len();
+        self.bytes -= session.acknowledge(header.acknowledged);
+        self.replies -= number(replies_before - session.cached.len());
     }
 
     /// Looks up the request of the command at index `at` in an existing session.
@@ -294,6 +301,7 @@ impl Table {
         session.cached.insert(position, cached);
         session.bytes += bytes;
         self.bytes += bytes;
+        self.replies += 1;
         self.hash = digest::step(self.hash, at, header, Step::Applied { bytes });
 
         // Never evict the newest session. The per-client limits bound its size.
@@ -306,6 +314,7 @@ impl Table {
     fn evict(&mut self) {
         let session = self.sessions.pop_oldest().expect("there are sessions");
         self.bytes -= session.bytes;
+        self.replies -= number(session.cached.len());
         self.evicted_through = self.evicted_through.max(session.last_used);
         self.hash = digest::evicted(self.hash, session.last_used);
     }
@@ -367,6 +376,25 @@ impl Session {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::sessions::ClientId;
+
+    #[test]
+    fn the_overhead_of_unacknowledged_replies_drops_no_reply() {
+        let mut table = Table::new(Limits::STANDARD);
+        let mut send = |sequence| {
+            let header =
+                RequestHeader { client: ClientId::new(1), sequence, acknowledged: 0, since: None };
+            let reply = table.command(Index::new(sequence), &header, &[], true, || sequence);
+            table.drop_replies_above(Limits::REPLY_OVERHEAD);
+            reply
+        };
+
+        for sequence in 1..=10 {
+            send(sequence);
+        }
+
+        assert_eq!(send(1), Some(Ok(1)));
+    }
 
     #[test]
     fn acknowledged_replies_free_their_slots() {

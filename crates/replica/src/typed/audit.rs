@@ -4,17 +4,15 @@
 //! recent snapshot. The copy stands for a member that has restarted. It differs if `apply` is not
 //! deterministic, or if the snapshot omits something that `apply` uses.
 //!
-//! **Invariant.** Equal values never differ here, whatever their encodings. A [`Fingerprint`]
-//! ignores the order of elements. If a value's fingerprint still changes between round trips, its
-//! encoding is unstable, and a difference proves nothing.
+//! **Invariant.** Equal hash sets and hash maps never differ here. The order of a reply counts only
+//! if its round trips keep that order, as they do for a `Vec`.
 
-use quorate_raft::Index;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::StateMachine;
-use super::encoding::decode;
-use super::fingerprint::Fingerprint;
+use super::encoding::{Format, UnknownFields, decode, encode};
+use super::fingerprint::{Fingerprint, Order};
+use super::{Position, StateMachine};
 
 /// The number of snapshot bytes for each command that a copy applies before it is replaced. A
 /// larger state is thus copied less often, which bounds the cost per command.
@@ -25,8 +23,9 @@ const ROUND_TRIPS: usize = 40;
 
 /// The observer of an [audited](super::Typed::audited) state machine.
 pub trait Witness: Send + 'static {
-    /// Records the hash of the reply at `index`. Returns false if another member had another hash.
-    fn agrees(&mut self, _index: Index, _reply: u64) -> bool {
+    /// Records a hash of the reply at `index`. Returns false if another member had another hash for
+    /// the same treatment of the order.
+    fn agrees(&mut self, _index: u64, _order: Order, _reply: u64) -> bool {
         true
     }
 
@@ -57,38 +56,39 @@ impl<M: StateMachine> Audit<M> {
     pub(super) fn apply(
         &mut self,
         machine: &mut M,
-        index: Index,
+        position: Position,
         command: impl Fn() -> M::Command,
     ) -> M::Reply {
+        let index = position.index;
+
         // A new copy must be made before the command changes the state.
         let copy = self.copy.take().or_else(|| restored_copy(machine));
-        let reply = machine.apply(command());
+        let reply = machine.apply_at(position, command());
 
-        // Compare the reply with those of the other members. Ignore a difference if the reply's
-        // fingerprint is unstable, because equal replies may then differ too.
-        let fingerprint = fingerprint_of_reply(&reply);
-        let members_agree =
-            fingerprint.is_none_or(|Fingerprint(hash)| self.witness.agrees(index, hash));
-        if !members_agree && is_stable(&reply) {
-            self.fail(index, "two members have different replies");
+        for order in [Order::Ignored, Order::Kept] {
+            // A reply whose order changes in one round trip sets no standard for the other members.
+            let hash = hash_of(&reply, order).filter(|_| is_stable(&reply, order, 1));
+            let members_agree = hash.is_none_or(|hash| self.witness.agrees(index, order, hash));
+            if !members_agree && is_stable(&reply, order, ROUND_TRIPS) {
+                self.fail(index, "two members have different replies");
+            }
         }
 
         let Some((mut copy, commands_left)) = copy else { return reply };
-        let reply_of_copy = copy.apply(command());
-        if fingerprint_of_reply(&reply_of_copy) != fingerprint && is_stable(&reply) {
+        if replies_differ(&reply, &copy.apply_at(position, command())) {
             self.fail(index, "a copy that was restored from a snapshot has a different reply");
         }
 
         // Compare the whole states only after the copy's last command, because that is expensive.
         if 0 < commands_left {
             self.copy = Some((copy, commands_left - 1));
-        } else if states_differ(machine, &copy) {
+        } else if machine.audit_hash() != copy.audit_hash() {
             self.fail(index, "a copy that was restored from a snapshot has a different state");
         }
         reply
     }
 
-    fn fail(&mut self, index: Index, finding: &str) -> ! {
+    fn fail(&mut self, index: u64, finding: &str) -> ! {
         let description = format!(
             "the members would diverge: after the command at index {index}, {finding}. Either \
              `apply` is not deterministic, or it uses something that the snapshot omits. Look for \
@@ -102,52 +102,48 @@ impl<M: StateMachine> Audit<M> {
 /// Returns a restored copy, with the number of commands to apply before the next one is made.
 fn restored_copy<M: StateMachine>(machine: &M) -> Option<(M, usize)> {
     let decode = M::decoder()?;
-    let snapshot = snapshot_of(machine)?;
-    let copy = decode(&snapshot).ok()?;
+    let mut snapshot = Vec::new();
+    machine.snapshot()(&mut snapshot).ok()?;
+
+    let copy = decode(&mut &snapshot[..]).ok()?;
     Some((copy, snapshot.len() / BYTES_PER_COMMAND))
 }
 
-fn snapshot_of(machine: &impl StateMachine) -> Option<Vec<u8>> {
-    let mut bytes = Vec::new();
-    machine.snapshot()(&mut bytes).ok()?;
-    Some(bytes)
+fn replies_differ<R: Serialize + DeserializeOwned>(one: &R, other: &R) -> bool {
+    [Order::Ignored, Order::Kept].into_iter().any(|order| {
+        hash_of(one, order) != hash_of(other, order)
+            && is_stable(one, order, ROUND_TRIPS)
+            && is_stable(other, order, ROUND_TRIPS)
+    })
 }
 
-fn states_differ<M: StateMachine>(machine: &M, copy: &M) -> bool {
-    let fingerprint = |state: &M| Fingerprint::of(&snapshot_of(state)?);
-    if fingerprint(machine) == fingerprint(copy) {
+fn hash_of(reply: &impl Serialize, order: Order) -> Option<u64> {
+    Fingerprint::with_order(reply, order).ok().map(|fingerprint| fingerprint.hash)
+}
+
+/// Returns whether this number of round trips all keep the hash of a reply.
+fn is_stable<R: Serialize + DeserializeOwned>(reply: &R, order: Order, trips: usize) -> bool {
+    let mut bytes = Vec::new();
+    if encode(reply, Format::V0_6, &mut bytes).is_err() {
         return false;
     }
 
-    // Compare both states again after a restore, because a snapshot may contain values that a
-    // restore ignores, such as statistics. Report a difference only if the encoding is stable.
-    let restored = |state: &M| fingerprint(&M::decoder()?(&snapshot_of(state)?).ok()?);
-    let original = restored(machine);
-    original != restored(copy) && (0..ROUND_TRIPS).all(|_| restored(machine) == original)
-}
-
-fn fingerprint_of_reply(reply: &impl Serialize) -> Option<Fingerprint> {
-    Fingerprint::of(&rmp_serde::to_vec_named(reply).ok()?)
-}
-
-/// Returns whether all round trips of a reply keep its fingerprint.
-fn is_stable<R: Serialize + DeserializeOwned>(reply: &R) -> bool {
-    let Ok(bytes) = rmp_serde::to_vec_named(reply) else { return false };
-    let is_kept = |copy: R| fingerprint_of_reply(&copy) == Fingerprint::of(&bytes);
-    (0..ROUND_TRIPS).all(|_| decode(&bytes).is_ok_and(is_kept))
+    let original = hash_of(reply, order);
+    let is_kept = |copy: R| hash_of(&copy, order) == original;
+    (0..trips).all(|_| decode(&bytes, UnknownFields::Rejected).is_ok_and(is_kept))
 }
 
 #[cfg(test)]
 mod tests {
-    use std::io::{self, Read};
+    use serde::Deserialize;
 
     use super::*;
-    use crate::state_machine::WriteSnapshot;
-    use crate::typed::{Decoder, Snapshot};
 
-    /// A state whose snapshot omits `step`. It avoids serde, whose code is slow to compile.
+    /// A state whose snapshot omits `step`.
+    #[derive(Clone, Serialize, Deserialize)]
     struct Forgetful {
         sum: u8,
+        #[serde(skip)]
         step: u8,
     }
 
@@ -160,67 +156,14 @@ mod tests {
         }
     }
 
-    impl Snapshot for Forgetful {
-        fn snapshot(&self) -> WriteSnapshot {
-            // A small number is its own encoding in MessagePack.
-            let bytes = [self.sum];
-            Box::new(move |out| out.write_all(&bytes))
-        }
-
-        fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
-            unreachable!("an audit uses the decoder")
-        }
-
-        fn decoder() -> Option<Decoder<Self>> {
-            Some(|bytes| {
-                let sum = *bytes.first().ok_or("the snapshot is empty")?;
-                Ok(Self { sum, step: 0 })
-            })
-        }
-    }
-
     #[test]
     fn an_audit_notices_a_field_that_the_snapshot_omits() {
         let outcome = std::panic::catch_unwind(|| {
             let mut machine = Forgetful { sum: 0, step: 1 };
-            Audit::new(()).apply(&mut machine, Index::new(1), || ());
+            Audit::new(()).apply(&mut machine, Position::new(1, 1), || ());
         });
 
         let message = outcome.unwrap_err().downcast::<String>().unwrap();
         assert!(message.contains("restored from a snapshot has a different state"), "{message}");
-    }
-
-    /// A state whose snapshot has a statistic, which a restore ignores.
-    struct Counting {
-        commands: u8,
-    }
-
-    impl StateMachine for Counting {
-        type Command = ();
-        type Reply = ();
-
-        fn apply(&mut self, (): ()) {
-            self.commands += 1;
-        }
-    }
-
-    impl Snapshot for Counting {
-        fn snapshot(&self) -> WriteSnapshot {
-            let bytes = [self.commands];
-            Box::new(move |out| out.write_all(&bytes))
-        }
-
-        fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
-            unreachable!("an audit uses the decoder")
-        }
-
-        fn decoder() -> Option<Decoder<Self>> {
-            Some(|_| Ok(Self { commands: 0 }))
-        }
-    }
-
-    #[test]
-    fn states_do_not_differ_in_a_value_that_a_restore_ignores() {
-        assert!(!states_differ(&Counting { commands: 6 }, &Counting { commands: 1 }));
     }
 }

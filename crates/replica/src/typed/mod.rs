@@ -1,6 +1,6 @@
 //! State machines with typed commands, replies and snapshots.
 //!
-//! [`Typed`] runs a [`StateMachine`] as a [`RawStateMachine`]. `encoding.rs` has the format of its
+//! [`Typed`] runs a [`StateMachine`] as a [`RawStateMachine`]. `encoding` has the format of its
 //! values, and `journal.rs` the rules for a state on disk.
 
 mod audit;
@@ -8,147 +8,28 @@ mod encoding;
 mod fingerprint;
 mod journal;
 mod on_disk;
-mod validate;
+mod reply;
+mod traits;
 
-use std::fmt::{self, Display};
+use std::fmt;
 use std::io::{self, Read};
 
 use bytes::Bytes;
 use quorate_raft::Index;
-use rmp_serde::encode::write_named;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
 use self::audit::Audit;
 pub use self::audit::Witness;
-use self::encoding::{
-    decode, decode_leniently, decode_state, encode_checked, encode_state, encoded_len,
-};
-pub use self::fingerprint::are_equivalent;
+use self::encoding::{Format, UnknownFields, decode, encode};
+pub use self::fingerprint::{Order, are_equivalent};
 use self::journal::{Head, Journal};
 pub use self::on_disk::{Database, OnDisk, OnDiskStateMachine, Record};
+pub use self::reply::Reply;
+pub use self::traits::{Decoder, Position, Snapshot, StateMachine};
 use crate::sessions::{Limits, SavedReply};
 use crate::state_machine::{
     Checkpoint, Command, NO_DIGEST, OnDiskStatus, RawStateMachine, ReplyMode, WriteSnapshot,
 };
-
-/// A deterministic state machine, of which each member has a copy (§2).
-///
-/// Derive `Clone`, `Serialize` and `Deserialize` for the state. For a state in a database,
-/// implement [`OnDiskStateMachine`] instead.
-///
-/// Only a command may change the state. To convert your data in a new version, add a command.
-///
-/// # Encoding
-///
-/// A command or a snapshot is refused if it cannot be decoded again, or has over 256 levels of
-/// nesting. A member whose snapshot is refused logs the reason, and its log keeps growing. Commands
-/// and replies must not contain `Some(None)` or `Some(())`, which would be decoded as `None`.
-///
-/// A state that serde encodes needs about four times its size in memory during a snapshot, and
-/// twice its size at a start.
-pub trait StateMachine: Snapshot + Send + 'static {
-    /// A change of the state.
-    type Command: Serialize + DeserializeOwned + Send;
-
-    /// The result of a command. It is encoded only to answer a retry.
-    type Reply: Serialize + DeserializeOwned + Send + 'static;
-
-    /// True if every command needs only microseconds, and never blocks. Commands then run without
-    /// a thread switch.
-    const IS_SHORT: bool = false;
-
-    /// The highest version that this program supports. Raise it with each change to the commands or
-    /// the state. A new version takes effect once all members support it.
-    ///
-    /// An old member stops at a field that it does not know. So give each new field of a command or
-    /// the state the attribute `#[serde(default, skip_serializing_if = "…")]`.
-    ///
-    /// A member cannot see an unknown field behind serde's `flatten`, `tag` or `untagged`, or in or
-    /// after a map with compound keys. With such types, avoid `flatten`, and put
-    /// `#[serde(deny_unknown_fields)]` on all structs and enums from the first version on.
-    const VERSION: u32 = 0;
-
-    /// Applies a committed command.
-    ///
-    /// The same commands must produce the same state and replies on every member. Do not use
-    /// clocks, randomness, hash map order or local settings. Return a refusal as a reply, because a
-    /// panic stops every member that applies the command.
-    fn apply(&mut self, command: Self::Command) -> Self::Reply;
-
-    /// Returns a cheap hash of the state, such as a running hash that `apply` updates. A member
-    /// whose hash differs from the majority's stops. The default is 0, which disables this check.
-    fn digest(&self) -> u64 {
-        0
-    }
-
-    /// Returns the version that introduced a command. Proposing the command fails until the cluster
-    /// has reached that version.
-    fn version_of(_command: &Self::Command) -> u32 {
-        0
-    }
-}
-
-/// A state that can be saved and restored (§7).
-///
-/// Every type with `Clone`, `Serialize` and `Deserialize` has this trait. Implement it yourself for
-/// another state in memory, or for a format of your own.
-pub trait Snapshot {
-    /// Captures the state, and returns a function that writes it on another thread. No command is
-    /// applied during this call.
-    fn snapshot(&self) -> WriteSnapshot;
-
-    /// Replaces the whole state with a snapshot. Read `from` to its end before any change.
-    ///
-    /// # Errors
-    /// Fails if `from` fails or has an unknown format. The state must then be unchanged.
-    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()>;
-
-    /// Returns the database of a state on disk.
-    #[doc(hidden)]
-    fn database(&mut self) -> Option<&mut dyn Database> {
-        None
-    }
-
-    /// Returns the function that decodes a snapshot, if serde encodes this state. Tests use it to
-    /// compare a state with its restored copy.
-    #[doc(hidden)]
-    fn decoder() -> Option<Decoder<Self>>
-    where
-        Self: Sized,
-    {
-        None
-    }
-}
-
-/// A function that creates a state from its snapshot.
-#[doc(hidden)]
-pub type Decoder<T> = fn(&[u8]) -> Result<T, String>;
-
-impl<T: Clone + Serialize + DeserializeOwned + Send + 'static> Snapshot for T {
-    fn snapshot(&self) -> WriteSnapshot {
-        let state = self.clone();
-        Box::new(move |out| out.write_all(&encode_state(state).map_err(invalid_data)?))
-    }
-
-    fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
-        let mut bytes = Vec::new();
-        from.read_to_end(&mut bytes)?;
-        *self = decode_state(&bytes).map_err(invalid_data)?;
-        Ok(())
-    }
-
-    fn decoder() -> Option<Decoder<Self>> {
-        Some(decode_state)
-    }
-}
-
-fn invalid_data(reason: impl Display) -> io::Error {
-    io::Error::new(
-        io::ErrorKind::InvalidData,
-        format!("cannot encode or decode the state: {reason}"),
-    )
-}
+use crate::version::{Release, Version};
 
 /// The adapter that runs a [`StateMachine`] as a [`RawStateMachine`].
 pub struct Typed<M> {
@@ -156,6 +37,8 @@ pub struct Typed<M> {
     audit: Option<Audit<M>>,
     /// The position of a state on disk. Other states have none.
     journal: Option<Journal>,
+    /// The format of replies and snapshots, which follows the cluster version.
+    format: Format,
 }
 
 impl<M: fmt::Debug> fmt::Debug for Typed<M> {
@@ -164,28 +47,18 @@ impl<M: fmt::Debug> fmt::Debug for Typed<M> {
     }
 }
 
-/// The reply of a [`Typed`] state machine, which sessions can cache.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Reply<R> {
-    /// The result of [`StateMachine::apply`].
-    Value(R),
-    /// A state on disk has applied the command before a restart, and has not recorded its reply.
-    /// No caller waits for such a command, and a session would not have cached that reply either.
-    Lost,
-}
-
 impl<M: StateMachine> Typed<M> {
     /// Wraps a state machine in its initial state, or a state on disk.
     pub fn new(mut machine: M) -> Self {
         let journal = machine.database().map(|_| Journal::default());
-        Self { machine, audit: None, journal }
+        Self { machine, audit: None, journal, format: Format::of(Release::FIRST) }
     }
 
     /// Like [`Self::new`], for tests. Each command also runs on a copy that was restored from a
     /// snapshot, and `witness` compares the replies with those of other members.
     ///
-    /// Applying a command panics if a reply or the state differs. The order of elements is ignored,
-    /// so equal hash maps never differ. A state with its own [`Snapshot`] gets no copy.
+    /// Applying a command panics if a reply or the state differs. Equal hash maps never differ. A
+    /// state with its own [`Snapshot`] gets no copy.
     pub fn audited(machine: M, witness: impl Witness) -> Self {
         Self { audit: Some(Audit::new(witness)), ..Self::new(machine) }
     }
@@ -195,12 +68,14 @@ impl<M: StateMachine> Typed<M> {
         &self.machine
     }
 
-    /// Encodes a command, and checks that it can be decoded.
+    /// Encodes a command for a cluster at `release`, and checks that it is decoded as it was.
     ///
     /// # Errors
-    /// Returns serde's description of the problem.
-    pub fn encode(command: &M::Command) -> Result<Bytes, String> {
-        encode_checked::<M::Command>(command).map(Bytes::from)
+    /// Returns the description of the problem.
+    pub fn encode(command: &M::Command, release: Release) -> Result<Bytes, String> {
+        let mut bytes = Vec::new();
+        encode(command, Format::of(release), &mut bytes).map_err(|error| error.to_string())?;
+        Ok(bytes.into())
     }
 
     /// Decodes a command.
@@ -208,12 +83,13 @@ impl<M: StateMachine> Typed<M> {
     /// # Errors
     /// Returns serde's description of the problem.
     pub fn decode(bytes: &[u8]) -> Result<M::Command, String> {
-        decode(bytes)
+        decode(bytes, UnknownFields::Rejected).map_err(|error| error.to_string())
     }
 
-    fn apply_one(&mut self, Command { index, body, .. }: &Command) -> M::Reply {
+    fn apply_one(&mut self, Command { index, term, body, .. }: &Command) -> Reply<M::Reply> {
+        let position = Position::new(index.value(), term.value());
         let command = || {
-            decode(body).unwrap_or_else(|reason| {
+            Self::decode(body).unwrap_or_else(|reason| {
                 panic!(
                     "cannot decode the command at index {index} ({reason}); run a version of the \
                      program that knows this command"
@@ -221,10 +97,11 @@ impl<M: StateMachine> Typed<M> {
             })
         };
 
-        match &mut self.audit {
-            None => self.machine.apply(command()),
-            Some(audit) => audit.apply(&mut self.machine, *index, command),
-        }
+        let value = match &mut self.audit {
+            None => self.machine.apply_at(position, command()),
+            Some(audit) => audit.apply(&mut self.machine, position, command),
+        };
+        Reply::new(value, *index, self.format)
     }
 
     /// Applies a command to a state on disk, unless the database already has the command.
@@ -234,14 +111,11 @@ impl<M: StateMachine> Typed<M> {
             return recorded.and_then(|bytes| Reply::load(&bytes)).unwrap_or(Reply::Lost);
         }
 
-        let reply = Reply::Value(self.apply_one(command));
-        let is_cached = command.reply_mode == ReplyMode::Reply
-            && reply.saved_len() as u64 <= Limits::STANDARD.reply_bytes_max;
-
+        let reply = self.apply_one(command);
         let mut saved = Vec::new();
-        if is_cached {
-            reply.save(&mut saved);
-        }
+        let is_cached = command.reply_mode == ReplyMode::Reply
+            && reply.save_within(Limits::STANDARD.reply_bytes_max, &mut saved);
+
         self.journal_and_database().0.on_applied(command, is_cached.then_some(&saved));
         reply
     }
@@ -278,7 +152,7 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
             let reply = if self.journal.is_some() {
                 self.apply_on_disk(command)
             } else {
-                Reply::Value(self.apply_one(command))
+                self.apply_one(command)
             };
 
             if command.reply_mode == ReplyMode::Reply {
@@ -319,7 +193,10 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
     }
 
     fn snapshot(&self) -> WriteSnapshot {
-        let write = self.machine.snapshot();
+        // A program may capture a serde type in its own function too, so both steps get the format.
+        let format = self.format;
+        let write = format.for_snapshots_in(|| self.machine.write_snapshot());
+        let write: WriteSnapshot = Box::new(move |out| format.for_snapshots_in(|| write(out)));
         let Some(journal) = &self.journal else { return write };
 
         let is_complete = true;
@@ -329,7 +206,10 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
 
     fn restore(&mut self, from: &mut dyn Read) -> io::Result<()> {
         self.audit.iter_mut().for_each(Audit::discard_copy);
-        if self.journal.is_some() { self.restore_on_disk(from) } else { self.machine.restore(from) }
+        if self.journal.is_some() {
+            return self.restore_on_disk(from);
+        }
+        self.machine.read_snapshot(from)
     }
 
     /// Frees nothing, but makes a state on disk unusable until its next restore.
@@ -352,27 +232,12 @@ impl<M: StateMachine> RawStateMachine for Typed<M> {
         M::VERSION
     }
 
+    fn set_version(&mut self, version: Version) {
+        self.format = Format::of(version.release);
+    }
+
     fn is_short(&self, _: &Bytes) -> bool {
         M::IS_SHORT
-    }
-}
-
-impl<R: Serialize + DeserializeOwned + Send + 'static> SavedReply for Reply<R> {
-    /// Returns `usize::MAX` for a reply that cannot be encoded, so that it is not cached.
-    fn saved_len(&self) -> usize {
-        let Self::Value(reply) = self else { return usize::MAX };
-        encoded_len(reply).unwrap_or(usize::MAX)
-    }
-
-    fn save(&self, out: &mut Vec<u8>) {
-        if let Self::Value(reply) = self {
-            write_named(out, reply).expect("the reply was encoded before");
-        }
-    }
-
-    /// Skips the fields that a later version has added, because a reply never changes the state.
-    fn load(bytes: &[u8]) -> Option<Self> {
-        decode_leniently(bytes).ok().map(Self::Value)
     }
 }
 
@@ -380,13 +245,38 @@ impl<R: Serialize + DeserializeOwned + Send + 'static> SavedReply for Reply<R> {
 mod tests {
     use super::*;
 
+    /// A state with a `Snapshot` of its own, which passes its parts to serde's.
+    struct Wrapper(u8);
+
+    impl StateMachine for Wrapper {
+        type Command = ();
+        type Reply = ();
+
+        fn apply(&mut self, (): ()) {}
+    }
+
+    impl Snapshot for Wrapper {
+        fn snapshot(&self) -> WriteSnapshot {
+            let inner = self.0;
+            let early = inner.snapshot();
+            Box::new(move |out| early(out).and_then(|()| inner.snapshot()(out)))
+        }
+
+        fn restore(&mut self, _: &mut dyn Read) -> io::Result<()> {
+            unreachable!("the test only writes")
+        }
+    }
+
     #[test]
-    fn a_saved_reply_is_loaded_for_a_retry() {
-        let reply = Reply::Value(7_u8);
-        let mut saved = Vec::new();
+    fn a_snapshot_has_the_format_of_the_cluster_version_also_inside_a_wrapper() {
+        for (release, part) in [(Release::V0_5, &b"\x07"[..]), (Release::V0_6, b"\xc1\x01\x07")] {
+            let mut typed = Typed::new(Wrapper(7));
+            typed.set_version(Version { release, machine: 0 });
 
-        reply.save(&mut saved);
+            let mut bytes = Vec::new();
+            RawStateMachine::snapshot(&typed)(&mut bytes).unwrap();
 
-        assert_eq!(Reply::load(&saved), Some(reply));
+            assert_eq!(bytes, part.repeat(2), "{release:?}");
+        }
     }
 }

@@ -7,7 +7,7 @@ use std::ops::Deref;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use super::{Snapshot, StateMachine};
+use super::{Position, Snapshot, StateMachine};
 use crate::state_machine::WriteSnapshot;
 
 /// A state machine whose state is in a database, and survives a restart. Wrap it in [`OnDisk`].
@@ -58,11 +58,24 @@ pub trait OnDiskStateMachine: Send + 'static {
     /// Applies a committed command. It must see the earlier commands of its transaction.
     ///
     /// Members form different batches, so the effect must not depend on where a transaction ends.
+    /// Implement either this method or [`Self::apply_at`].
     fn apply(
         &mut self,
+        _transaction: &mut Self::Transaction,
+        _command: Self::Command,
+    ) -> Result<Self::Reply, Self::Error> {
+        const { panic!("a state machine must implement `apply` or `apply_at`") }
+    }
+
+    /// Like [`Self::apply`], for a state machine that needs the command's place in the log.
+    fn apply_at(
+        &mut self,
         transaction: &mut Self::Transaction,
+        _position: Position,
         command: Self::Command,
-    ) -> Result<Self::Reply, Self::Error>;
+    ) -> Result<Self::Reply, Self::Error> {
+        self.apply(transaction, command)
+    }
 
     /// Stores `record`, deletes the obsolete records, and commits the transaction. It need not
     /// sync, because the log has the commands.
@@ -143,6 +156,17 @@ impl<M: OnDiskStateMachine> OnDisk<M> {
     fn take_transaction(&mut self) -> M::Transaction {
         self.transaction.take().unwrap_or_else(|| or_stop("begin", self.machine.begin()))
     }
+
+    /// Applies a command in the open transaction.
+    fn in_transaction(
+        &mut self,
+        apply: impl FnOnce(&mut M, &mut M::Transaction) -> Result<M::Reply, M::Error>,
+    ) -> M::Reply {
+        let mut transaction = self.take_transaction();
+        let reply = or_stop("apply", apply(&mut self.machine, &mut transaction));
+        self.transaction = Some(transaction);
+        reply
+    }
 }
 
 impl<M: OnDiskStateMachine> StateMachine for OnDisk<M> {
@@ -151,10 +175,11 @@ impl<M: OnDiskStateMachine> StateMachine for OnDisk<M> {
     const VERSION: u32 = M::VERSION;
 
     fn apply(&mut self, command: M::Command) -> M::Reply {
-        let mut transaction = self.take_transaction();
-        let reply = or_stop("apply", self.machine.apply(&mut transaction, command));
-        self.transaction = Some(transaction);
-        reply
+        self.in_transaction(|machine, transaction| machine.apply(transaction, command))
+    }
+
+    fn apply_at(&mut self, position: Position, command: M::Command) -> M::Reply {
+        self.in_transaction(|machine, transaction| machine.apply_at(transaction, position, command))
     }
 
     fn digest(&self) -> u64 {

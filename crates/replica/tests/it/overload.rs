@@ -35,7 +35,7 @@ fn flood(cluster: &mut Cluster, slots: &[usize]) -> Flood {
             match cluster.send(at, BURST) {
                 Ok(()) => {}
                 Err(EnqueueError::Overloaded) => flood.rejected[role] += 1,
-                Err(rejected @ EnqueueError::DiskFull) => panic!("{rejected}"),
+                Err(rejected) => panic!("{rejected}"),
             }
 
             // Each command has at least 8 bytes, and the last burst may exceed the limit.

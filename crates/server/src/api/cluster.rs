@@ -335,6 +335,7 @@ fn of_change(error: &ChangeError, is_removal: bool) -> Error {
             Error::TimedOut
         }
         ChangeErrorKind::Stopped => Error::Stopped,
+        _ => Error::TimedOut,
     }
 }
 

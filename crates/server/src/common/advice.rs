@@ -7,7 +7,7 @@ use std::fmt::Display;
 
 use quorate_archive::EARLIER_RELEASE_ADVICE;
 use quorate_log::OpenError as LogError;
-use quorate_node::internal::{ForceError, JoinError};
+use quorate_node::{ForceError, JoinError};
 use quorate_node::{Halted, StartError};
 use quorate_replica::{Fatal, OpenError, Precedence};
 
@@ -25,6 +25,7 @@ pub fn explain_halt(halted: &Halted) -> String {
         ),
         Halted::Failed(error) => error.of_replica().and_then(for_fatal),
         Halted::Requested | Halted::Replaced | Halted::MustRejoin { .. } => None,
+        _ => None,
     };
     append(halted, advice)
 }
@@ -40,7 +41,7 @@ pub(crate) fn explain_start(error: &StartError) -> String {
         StartError::Force(ForceError::LeftBehind) => {
             Some("The setting is --force-new-cluster. See docs/recovering/repair.md#lost-majority")
         }
-        StartError::Open(error) => for_replica(error),
+        StartError::Open(error) => for_replica(error.of_replica()),
         StartError::NoIdentity { .. } => Some(SALVAGE),
         StartError::Join(JoinError::Superseded { .. })
         | StartError::Config(_)
@@ -48,6 +49,7 @@ pub(crate) fn explain_start(error: &StartError) -> String {
         | StartError::OtherCluster { .. }
         | StartError::DataDir { .. }
         | StartError::Io { .. } => None,
+        StartError::Join(_) | StartError::Force(_) | _ => None,
     };
     append(error, advice)
 }

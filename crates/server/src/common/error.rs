@@ -154,11 +154,14 @@ impl From<NodeError> for Error {
             NodeError::Unknown => Self::TimedOut,
             NodeError::TooLarge { .. } => Self::TooLarge,
             // Only a typed node has these errors.
-            NodeError::Encoding(_) | NodeError::ReplyLost => Self::Invalid(error.to_string()),
+            NodeError::Encoding(_) | NodeError::ReplyLost | NodeError::TooMany => {
+                Self::Invalid(error.to_string())
+            }
             NodeError::NeedsUpgrade { .. } => {
                 Self::Conflict(format!("quorate: {error} with 'quorate upgrade finalize'"))
             }
             NodeError::Stopped => Self::Stopped,
+            NodeError::Rejected(_) | _ => Self::Unavailable(error.to_string()),
         }
     }
 }

@@ -24,9 +24,9 @@ use quorate_backup::data_dir::files;
 use quorate_backup::initial_cluster::ClusterError;
 use quorate_http::listen::{self, Scope};
 use quorate_node::internal::Impairment;
-use quorate_node::{Halted, LeadershipTransferError, StartError};
+use quorate_node::{Halted, LeadershipTransferError, StartError, TransferError};
 use quorate_proto::entry::Publish;
-use quorate_raft::{NodeId, TransferError};
+use quorate_raft::NodeId;
 use tokio::runtime::Handle;
 use tokio::task::JoinSet;
 use tokio::time::error::Elapsed;
@@ -105,6 +105,7 @@ impl Server {
     /// # Errors
     /// Fails if the settings are inconsistent, or the data directory cannot be used.
     pub async fn start(config: ServerConfig, host: Host) -> Result<Self, ServerError> {
+        quorate_node::internal::MemberLabel::use_hexadecimal();
         Self::start_boxed(config, host).await
     }
 

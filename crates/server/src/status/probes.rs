@@ -219,6 +219,7 @@ pub(super) fn public_reason(halted: &Halted) -> String {
         | Halted::Replaced
         | Halted::NotAFounder
         | Halted::MustRejoin { .. } => explain_halt(halted),
+        _ => "the member has stopped".to_owned(),
     }
 }
 

@@ -339,7 +339,7 @@ impl Block {
         // Commit 63f0e3ba did not escape its blocks. If both forms can be decoded, the bytes are
         // unescaped only if the compressor itself produces them.
         let as_unescaped = Self::decompress(compressed, header.plain_bytes).filter(|block| {
-            as_escaped.is_none() || lz4_flex::block::compress(&block.plain) == compressed
+            as_escaped.is_none() || lz4_flex_pinned::block::compress(&block.plain) == compressed
         });
         match (as_unescaped, origin) {
             (None, _) => as_escaped,
@@ -350,7 +350,7 @@ impl Block {
 
     /// Returns the block, if it has exactly `plain_bytes` and consists of whole records.
     fn decompress(compressed: &[u8], plain_bytes: u32) -> Option<Self> {
-        let plain = lz4_flex::block::decompress(compressed, plain_bytes as usize).ok()?;
+        let plain = lz4_flex_pinned::block::decompress(compressed, plain_bytes as usize).ok()?;
         if plain.len() != plain_bytes as usize {
             return None;
         }
@@ -443,7 +443,7 @@ impl<I: Iterator<Item = io::Result<Version>>> Encoder<I> {
 
     /// Compresses the current block, and adds it to the table.
     fn finish_block(&mut self, first: Position) -> Vec<u8> {
-        let compressed = lz4_flex::block::compress(&self.plain);
+        let compressed = lz4_flex_pinned::block::compress(&self.plain);
 
         // Escape both magic numbers. A value could otherwise imitate a block header, or the trailer
         // of a file that is cut off after it.
@@ -610,7 +610,7 @@ mod tests {
         // For each record, its revision, its sub-revision, and the lengths of its key and value.
         let is_valid = |numbers: &[u64]| {
             let plain = varints(numbers);
-            let compressed = lz4_flex::block::compress(&plain);
+            let compressed = lz4_flex_pinned::block::compress(&plain);
             Block::decompress(&compressed, plain.len().try_into().unwrap()).is_some()
         };
 
@@ -636,7 +636,7 @@ mod tests {
             let bytes = [&header.encode(0), compressed].concat();
             Block::decode(&bytes, 0, origin).map(|block| block.plain)
         };
-        let unescaped = lz4_flex::block::compress(plain);
+        let unescaped = lz4_flex_pinned::block::compress(plain);
         let escaped = MAGIC.escape(BLOCK_MAGIC.escape(unescaped.clone()));
 
         assert_eq!(read(&escaped, Origin::Stored).as_deref(), Some(plain));
@@ -666,7 +666,7 @@ mod tests {
         let value = [&vec![b'a'; 40_000][..], b"qvb\0ABCDEFABCDEF\0\x01\0\x50VWXYZ"].concat();
         let plain = plain_block(&value);
 
-        let unescaped = lz4_flex::block::compress(&plain);
+        let unescaped = lz4_flex_pinned::block::compress(&plain);
         let misread = BLOCK_MAGIC.unescape(&unescaped).unwrap();
         let wrong = Block::decompress(&misread, plain.len().try_into().unwrap()).unwrap();
         assert_ne!(wrong.plain, plain);

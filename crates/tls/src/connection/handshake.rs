@@ -31,6 +31,7 @@ const LINGER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The bytes that are discarded during that time.
 const LINGER_BYTES_MAX: u64 = 256 << 10;
 
+#[doc(hidden)]
 impl Tls {
     /// Performs the server's handshake. If either side refuses the other, the error has the kind
     /// [`ErrorKind::InvalidData`].

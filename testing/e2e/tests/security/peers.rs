@@ -7,6 +7,7 @@ use std::process::Command;
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
 use quorate_client::PutOptions;
+use quorate_harness::pki::changed;
 use quorate_harness::pki::{Pki, Port, flags};
 use quorate_harness::process::{Process, WAIT_MAX, quorate, run_command};
 use quorate_harness::programs::require_etcdctl;
@@ -113,7 +114,10 @@ fn start_at(member: &mut Member, urls: &[&str]) {
 /// Returns the settings that the peer port must refuse.
 fn invalid_settings(pki: &Pki) -> Vec<TlsConfig> {
     let TlsConfig { cert_file, key_file, .. } = pki.client("root");
-    let client = TlsConfig { cert_file, key_file, ..pki.peer("n2") };
+    let client = changed(pki.peer("n2"), |tls| {
+        tls.cert_file = cert_file;
+        tls.key_file = key_file;
+    });
     pki.refused(Port::Peer).into_iter().map(|(_, config)| config).chain([client]).collect()
 }
 

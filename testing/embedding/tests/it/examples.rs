@@ -85,6 +85,22 @@ fn a_counter_outlives_any_one_of_its_members() {
     }
 }
 
+#[test]
+fn a_feed_reports_a_change_at_every_member_with_one_index() {
+    let dir = tempfile::tempdir().unwrap();
+    let addresses = addresses(2);
+    let start = |id| Process::start("change_feed", dir.path(), &arguments(id, &addresses));
+    let [mut first, second] = [1, 2].map(start);
+    for member in [&first, &second] {
+        assert_eq!(member.lines.recv_timeout(TIMEOUT).unwrap(), "all: {}");
+    }
+
+    let change = first.ask("ann 3");
+
+    assert!(change.starts_with("\"ann\" has 3, since index "), "{change}");
+    assert_eq!(second.lines.recv_timeout(TIMEOUT).unwrap(), change);
+}
+
 /// A client of the lock service.
 struct Client(BufReader<TcpStream>);
 

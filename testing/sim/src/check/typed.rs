@@ -5,6 +5,7 @@ use std::fmt::{self, Debug};
 use bytes::Bytes;
 use quorate_replica::sessions::SavedReply;
 use quorate_replica::typed::{Reply, StateMachine, Typed};
+use quorate_replica::{RawStateMachine, Release, Version};
 
 use super::{Options, cause, check};
 use crate::runner::Summary;
@@ -108,7 +109,10 @@ where
     type Answer = A;
 
     fn machine(&self) -> Typed<M> {
-        Typed::new((self.new)())
+        // A new cluster has the current formats, also in the checks that run without one.
+        let mut machine = Typed::new((self.new)());
+        machine.set_version(Version::CURRENT);
+        machine
     }
 
     fn next(&mut self, turn: Turn<'_>) -> Request<Encoded, ()> {
@@ -138,13 +142,11 @@ where
             };
 
             let mut bytes = Vec::new();
-            if reply.saved_len() != usize::MAX {
-                reply.save(&mut bytes);
-            }
-            if Reply::load(&bytes).as_ref() != Some(&reply) {
+            let is_saved = reply.save_within(u64::MAX, &mut bytes);
+            if !is_saved || Reply::load(&bytes).as_ref() != Some(&reply) {
                 return Err(format!(
                     "a retry cannot receive {reply:?}, because serde changes it; avoid skipped \
-                     fields, Some(None) and Some(())"
+                     fields, and `untagged` variants that overlap"
                 ));
             }
         }
@@ -178,7 +180,7 @@ struct Encoded {
 
 impl Encoded {
     fn of<M: StateMachine<Command: Debug>>(command: &M::Command) -> Self {
-        let bytes = Typed::<M>::encode(command).unwrap_or_else(|reason| {
+        let bytes = Typed::<M>::encode(command, Release::CURRENT).unwrap_or_else(|reason| {
             panic!("{command:?} cannot be encoded and decoded ({reason}); change its type")
         });
         Self { bytes, text: format!("{command:?}") }

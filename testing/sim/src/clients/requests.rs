@@ -195,6 +195,7 @@ impl<W: Workload> World<W> {
                 self.marks.hit(match rejected {
                     quorate_replica::EnqueueError::Overloaded => Mark::Overloaded,
                     quorate_replica::EnqueueError::DiskFull => Mark::RejectedFull,
+                    _ => unreachable!("the simulator knows each rejection"),
                 });
                 self.reject(attempt);
             }

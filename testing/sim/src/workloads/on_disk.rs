@@ -30,7 +30,9 @@ impl Workload for OnDiskWorkload {
                 // The padding fills the log, and so makes checkpoints due.
                 let padding = " ".repeat(turn.settings.value_bytes);
                 let command = format!("{}{padding}", turn.operation + 1);
-                Request::Command(Self::Machine::encode(&command).expect("it is a string"))
+                Request::Command(
+                    Self::Machine::encode(&command, turn.release).expect("it is a string"),
+                )
             }
         }
     }

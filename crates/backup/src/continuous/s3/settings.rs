@@ -352,11 +352,9 @@ fn credentials_file(variables: &Variables) -> Result<Option<CredentialsFile>, Er
 
 /// Loads the trusted CAs. Without `AWS_CA_BUNDLE`, they are those of the system.
 fn tls(variables: &Variables) -> Result<Tls, Error> {
-    let config = TlsConfig {
-        trusted_ca_file: variables.get("AWS_CA_BUNDLE").map(PathBuf::from),
-        insecure_skip_verify: is_true(variables, "AWS_ALLOW_INVALID_CERTIFICATES"),
-        ..TlsConfig::default()
-    };
+    let mut config = TlsConfig::default();
+    config.trusted_ca_file = variables.get("AWS_CA_BUNDLE").map(PathBuf::from);
+    config.insecure_skip_verify = is_true(variables, "AWS_ALLOW_INVALID_CERTIFICATES");
     Tls::load(config).map_err(|error| Error::new(format!("AWS_CA_BUNDLE: {error}")))
 }
 

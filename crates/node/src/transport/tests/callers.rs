@@ -152,7 +152,8 @@ async fn check_call(host: &Host, caller: Caller, after: After, expected: Outcome
         }
         Outcome::StopsForGood => {
             let refusal = host.builder().start_machine(EmptyMachine).await.expect_err(&case);
-            assert!(matches!(refusal, StartError::Open(OpenError::Superseded { .. })), "{case}");
+            let StartError::Open(cause) = refusal else { panic!("{case}: {refusal}") };
+            assert!(matches!(cause.of_replica(), OpenError::Superseded { .. }), "{case}");
 
             let forced = serve(host.builder().force_new_cluster().accept_data_loss()).await;
             forced.stop().await;

@@ -58,7 +58,8 @@ impl Probe {
             Options::new().connect_timeout(self.timeout).request_timeout(self.timeout);
         if endpoint.is_tls() {
             // The probe sends no credentials, and therefore verifies no certificate.
-            let config = TlsConfig { insecure_skip_verify: true, ..TlsConfig::default() };
+            let mut config = TlsConfig::default();
+            config.insecure_skip_verify = true;
             options = options.tls(Tls::load(config).map_err(Failure::new)?);
         }
         let client = Client::connect([url], options)?;

@@ -321,7 +321,7 @@ impl Cluster {
         match self.send(at, 1) {
             Ok(()) => {}
             Err(EnqueueError::DiskFull) => return WriteOutcome::Rejected,
-            Err(rejected @ EnqueueError::Overloaded) => panic!("{rejected}"),
+            Err(rejected) => panic!("{rejected}"),
         }
 
         for _ in 0..500 {

@@ -8,9 +8,9 @@ use std::time::Duration;
 use bytes::{Buf, BufMut, Bytes};
 use quorate_auth::Access;
 use quorate_node::LeadershipTransferError::{self, NotElected, Rejected, Stopped};
+use quorate_node::TransferError;
 use quorate_node::internal::NodeId;
 use quorate_proto::ErrorKind;
-use quorate_raft::TransferError;
 
 use crate::common::Error;
 use crate::member::{Call, LocalMember};
@@ -121,9 +121,9 @@ impl Answer {
             Err(Rejected(TransferError::NotAVoter)) => (2, 0),
             Err(Rejected(TransferError::Impaired)) => (3, 0),
             Err(Rejected(TransferError::NoSuccessor)) => (4, 0),
-            Err(Rejected(TransferError::InProgress { to })) => (5, to.value()),
+            Err(Rejected(TransferError::InProgress { to })) => (5, to),
             Err(NotElected { to }) => (6, to),
-            Err(Stopped) => return None,
+            Err(_) => return None,
         };
 
         let mut bytes = vec![code];
@@ -143,7 +143,7 @@ impl Answer {
             2 => Err(Rejected(TransferError::NotAVoter)),
             3 => Err(Rejected(TransferError::Impaired)),
             4 => Err(Rejected(TransferError::NoSuccessor)),
-            5 => Err(Rejected(TransferError::InProgress { to: NodeId::new(member) })),
+            5 => Err(Rejected(TransferError::InProgress { to: member })),
             6 => Err(NotElected { to: member }),
             7.. => return None,
         };
@@ -162,6 +162,7 @@ fn of_transfer(error: LeadershipTransferError) -> Error {
         Rejected(TransferError::InProgress { .. }) => Error::Unavailable(error.to_string()),
         NotElected { .. } => Error::Kind(ErrorKind::TransferTimedOut),
         Stopped => Error::Stopped,
+        Rejected(_) | _ => Error::Unavailable(error.to_string()),
     }
 }
 
@@ -177,7 +178,7 @@ mod tests {
             Err(Rejected(TransferError::NotAVoter)),
             Err(Rejected(TransferError::Impaired)),
             Err(Rejected(TransferError::NoSuccessor)),
-            Err(Rejected(TransferError::InProgress { to: NodeId::new(7) })),
+            Err(Rejected(TransferError::InProgress { to: 7 })),
             Err(NotElected { to: 7 }),
         ] {
             let answer = Answer { has_priorities: elected.is_ok(), elected };

@@ -7,6 +7,7 @@ mod fixture;
 use std::process::{Command, Stdio};
 use std::{fs, io};
 
+use quorate_harness::pki::changed;
 use quorate_harness::programs::require_openssl;
 use quorate_harness::wait_for;
 use quorate_tls::pki::{Authority, Directory, LIFETIME, Validity};
@@ -82,12 +83,12 @@ async fn all_key_formats_work_with_an_intermediate_and_a_bundle() {
     let fixture = prepare(script);
     for name in ["pkcs1", "pkcs8", "p384", "p521", "ed25519"] {
         for max_version in [Some(Version::Tls12), None] {
-            let tls = load(&TlsConfig { max_version, ..fixture.presenting(name) });
+            let tls = load(&changed(fixture.presenting(name), |tls| tls.max_version = max_version));
             connect(&tls, &tls).await.expect(name);
         }
     }
     let client = fixture.presenting("p384");
-    let server = TlsConfig { crl_file: Some(fixture.path("crl.der")), ..client.clone() };
+    let server = changed(client.clone(), |tls| tls.crl_file = Some(fixture.path("crl.der")));
     assert_refused(&server, &client, ["revoked"; 2]).await;
 }
 
@@ -101,7 +102,7 @@ async fn a_self_signed_ca_works_only_if_it_is_in_the_ca_file() {
     assert_refused(&fixture.server(), &own, ["trusted CA"; 2]).await;
     fs::copy(fixture.path("own.crt"), fixture.path("root/ca.crt")).unwrap();
     connect(&load(&own), &load(&own)).await.unwrap();
-    let misnamed = TlsConfig { server_name: Some("other".into()), ..own.clone() };
+    let misnamed = changed(own.clone(), |tls| tls.server_name = Some("other".into()));
     assert_refused(&own, &misnamed, ["refused", "not valid for the host"]).await;
 }
 
@@ -157,7 +158,10 @@ async fn version_1_and_other_certificates_that_etcd_accepts_work_in_both_roles()
             // Version 1 cannot name a host.
             let insecure_skip_verify = name == "old";
             let config = fixture.presenting(name);
-            let tls = load(&TlsConfig { max_version, insecure_skip_verify, ..config });
+            let tls = load(&changed(config, |tls| {
+                tls.max_version = max_version;
+                tls.insecure_skip_verify = insecure_skip_verify;
+            }));
             let [server, _] = connect(&tls, &tls).await.expect(name);
             assert_eq!(server.certificate().unwrap().common_name(), Some(name));
         }
@@ -165,7 +169,7 @@ async fn version_1_and_other_certificates_that_etcd_accepts_work_in_both_roles()
     let old = fixture.presenting("old");
     let any = fixture.presenting("any");
     assert_refused(&old, &any, ["refused", "not valid for the host"]).await;
-    let revoking = TlsConfig { crl_file: Some(fixture.path("crl.pem")), ..any };
+    let revoking = changed(any, |tls| tls.crl_file = Some(fixture.path("crl.pem")));
     assert_refused(&revoking, &old, ["revoked"; 2]).await;
 }
 
@@ -210,7 +214,8 @@ async fn weak_keys_and_sha_1_are_named_at_startup_and_in_the_handshake() {
     let fixture = prepare(script);
     let short = "has a weak RSA key of 1024 bits";
     let sha_1 = "is signed with SHA-1";
-    let weak_ca = TlsConfig { trusted_ca_file: Some(fixture.path("weak.crt")), ..fixture.server() };
+    let weak_ca =
+        changed(fixture.server(), |tls| tls.trusted_ca_file = Some(fixture.path("weak.crt")));
     for (config, text) in [
         (fixture.presenting("short"), short),
         (fixture.presenting("sha1"), sha_1),

@@ -6,6 +6,7 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use quorate_harness::clients::http::Request;
 use quorate_harness::clients::metrics::Page;
 use quorate_harness::pki::Port;
+use quorate_harness::pki::changed;
 use quorate_harness::process::{Process, quorate, run, run_command};
 use quorate_harness::{Cluster, READY, ports};
 use quorate_tls::pki::{LIFETIME, Subject, Validity};
@@ -35,8 +36,11 @@ async fn versions_and_cipher_suites_are_enforced() {
         ];
         for ((version, cipher_suites), expected) in clients.into_iter().zip(expected) {
             let root = cluster.pki().client("root");
-            let config =
-                TlsConfig { min_version: version, max_version: version, cipher_suites, ..root };
+            let config = changed(root, |tls| {
+                tls.min_version = version;
+                tls.max_version = version;
+                tls.cipher_suites = cipher_suites;
+            });
             assert_eq!(admits(&cluster, config).await, expected, "{flags}: {version:?}");
         }
     }
@@ -68,7 +72,7 @@ async fn members_with_self_signed_certificates_form_a_cluster_and_keep_them() {
         }
         let member = &cluster.members[0];
         member.wait_until_ready();
-        let tls = Tls::load(TlsConfig { insecure_skip_verify: true, ..TlsConfig::default() });
+        let tls = Tls::load(changed(TlsConfig::default(), |tls| tls.insecure_skip_verify = true));
         let page = send(&tls.unwrap(), member.client_port, Request::new("GET", "/metrics")).await;
         let expiry = Page::parse(&page.unwrap().body).sum_where(EXPIRY, "port=\"client\"");
         assert_eq!(days_until(expiry), 3.0 * 365.0);
