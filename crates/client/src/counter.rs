@@ -5,6 +5,7 @@ use quorate_proto::v1::IncrementRequest;
 use quorate_proto::v1::counter_client::CounterClient;
 
 use crate::message::IncrementResponse;
+use crate::request::IncrementOptions;
 use crate::{Client, Error};
 
 impl Client {
@@ -12,8 +13,9 @@ impl Client {
     /// existing key keeps its lease. In a [session](crate#retries), a retry counts once.
     ///
     /// ```no_run
-    /// # async fn example(client: quorate_client::Client) -> Result<(), quorate_client::Error> {
-    /// let visits = client.increment("visits", 1).await?.value;
+    /// # use quorate_client::{Client, Error, IncrementOptions};
+    /// # async fn example(client: Client) -> Result<(), Error> {
+    /// let visits = client.increment("visits", 1, IncrementOptions::new()).await?.value;
     /// # Ok(())
     /// # }
     /// ```
@@ -28,24 +30,9 @@ impl Client {
         &self,
         key: impl Into<Bytes>,
         by: i64,
+        options: IncrementOptions,
     ) -> Result<IncrementResponse, Error> {
-        self.increment_with_ttl(key, by, 0).await
-    }
-
-    /// Like [`Self::increment`], but a key without an expiry gets one of `ttl` seconds, unless that
-    /// is 0. An existing expiry does not change. Below the cluster version 0.6, only a key that
-    /// this call creates gets the expiry.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Self::increment`].
-    pub async fn increment_with_ttl(
-        &self,
-        key: impl Into<Bytes>,
-        by: i64,
-        ttl: i64,
-    ) -> Result<IncrementResponse, Error> {
-        let request = IncrementRequest { key: key.into(), by, ttl };
+        let request = IncrementRequest { key: key.into(), by, ttl: options.ttl };
         let call = |channel| async { CounterClient::new(channel).increment(request.clone()).await };
         self.pool.write(call).await
     }

@@ -53,6 +53,7 @@ impl Endpoint {
     }
 
     /// Returns the address as the user wrote it, including any scheme.
+    #[doc(hidden)]
     pub fn as_given(&self) -> &str {
         &self.text
     }

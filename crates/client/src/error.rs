@@ -4,11 +4,12 @@ use bytes::Bytes;
 use quorate_proto::ErrorKind;
 use tonic::Code;
 
-use crate::auth::login::is_denial;
+use crate::denial::is_denial;
 use crate::endpoint::{Endpoint, EndpointError};
 
 /// The reason why a request failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Error {
     /// An endpoint is invalid.
     #[error(transparent)]
@@ -105,6 +106,7 @@ fn uncertainty(message: &str) -> &'static str {
 
 /// The reason why a lease, a lock or a leadership is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
 pub enum Loss {
     /// The server has reported that the lease does not exist.
     #[error("the lease has expired or was revoked")]
@@ -216,6 +218,7 @@ impl Error {
 /// A failed connection attempt.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{endpoint}: {cause}")]
+#[non_exhaustive]
 pub struct Attempt {
     /// The endpoint that was tried.
     pub endpoint: Endpoint,

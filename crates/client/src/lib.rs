@@ -47,7 +47,7 @@
 //! use quorate_client::{Client, TopicOptions, Worker};
 //!
 //! # async fn example(client: Client) -> Result<(), quorate_client::Error> {
-//! client.create_topic_with("jobs", TopicOptions::new().max_deliveries(5)).await?;
+//! client.create_topic("jobs", TopicOptions::new().max_deliveries(5)).await?;
 //! client.append("jobs", ["build main", "build docs"]).await?;
 //!
 //! let worker = Worker::new(&client, "jobs").concurrency(4);
@@ -62,7 +62,8 @@
 //! ```
 //!
 //! [`Job::transact`] changes keys and acknowledges the job in one step, so that the changes are
-//! applied exactly once. [`Client::take_with_ack`] serves a worker with its own loop.
+//! applied exactly once. [`Client::take_with_ack`] serves a worker with its own loop. Only
+//! [`Client::pop`] returns a message that needs no acknowledgement.
 //!
 //! # TLS and users
 //!
@@ -79,64 +80,67 @@
 //! The client reloads changed certificate files and replaces an expired token by itself. It does
 //! not retry an error for which [`Error::is_access_denied`] is true.
 
-mod auth;
+#![warn(unnameable_types)]
+
+mod channel;
 mod client;
+mod cluster;
 mod coordination;
 mod counter;
+mod denial;
 mod endpoint;
 mod error;
 mod inspect;
-mod leader;
+#[doc(hidden)]
+pub mod internal;
+mod kv;
+mod lease;
+mod login;
+pub mod message;
+mod options;
 mod pool;
 mod queue;
+mod records;
 mod request;
 mod retry;
 mod session;
+mod snapshot;
 mod transaction;
+mod users;
 
-pub use auth::Keys;
-pub use client::{Choice, Client, Options, SnapshotFormat, SnapshotStream};
-pub use coordination::watch::{Changes, Watch, WatchOptions};
-pub use coordination::{Election, KeepAlive, Leadership, Lock, LockGuard, Observer};
+pub use bytes::Bytes;
+pub use client::Client;
+pub use cluster::{LeaderMoved, MemberAddOptions, MoveLeaderOptions};
+pub use coordination::{
+    Changes, Election, KeepAlive, Leadership, Lock, LockGuard, Observer, Watch, WatchOptions,
+};
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::{Attempt, Error, Loss};
-pub use leader::{LeaderMove, LeaderMoved};
-pub use queue::job::{Job, JobError, PermanentFailure};
-pub use queue::options::{NackOptions, PurgeOptions, TopicOptions};
-pub use queue::record::TxnFailure;
-pub use queue::txn::{QueueTxn, QueueTxnResponse};
-pub use queue::worker::{Tally, Worker};
+pub use lease::LeaseOptions;
+pub use options::{Choice, Options};
+pub use queue::{
+    Batch, Job, JobError, NackOptions, PeekOptions, PermanentFailure, PurgeOptions, QueueTxn,
+    QueueTxnResponse, RedriveOptions, Tally, TopicOptions, Worker,
+};
 pub use quorate_proto::ErrorKind;
 pub use quorate_proto::authpb::permission::Type as PermissionType;
-pub use quorate_tls::{Tls, TlsConfig};
+pub use quorate_tls::{Error as TlsError, Tls, TlsConfig, Version as TlsVersion};
 pub use request::txn::{Condition, Operand, Operation, Relation, Txn};
 pub use request::{
-    CompactOptions, DeleteOptions, MemberListOptions, PutOptions, RangeOptions, SortBy, SortOrder,
-    prefix_end,
+    CompactOptions, DeleteOptions, IncrementOptions, MemberListOptions, PutOptions, RangeOptions,
+    SortBy, SortOrder, prefix_end,
 };
+pub use snapshot::{SnapshotFormat, SnapshotStream};
 pub use tonic::Code;
+pub use users::Keys;
 
-/// The response messages.
-pub mod message {
-    pub use quorate_proto::authpb::Permission;
-    pub use quorate_proto::etcdserverpb::{
-        AlarmMember, AlarmResponse, AuthDisableResponse, AuthEnableResponse, AuthRoleAddResponse,
-        AuthRoleDeleteResponse, AuthRoleGetResponse, AuthRoleGrantPermissionResponse,
-        AuthRoleListResponse, AuthRoleRevokePermissionResponse, AuthStatusResponse,
-        AuthUserAddResponse, AuthUserChangePasswordResponse, AuthUserDeleteResponse,
-        AuthUserGetResponse, AuthUserGrantRoleResponse, AuthUserListResponse,
-        AuthUserRevokeRoleResponse, CompactionResponse, DeleteRangeResponse, LeaseGrantResponse,
-        LeaseLeasesResponse, LeaseRevokeResponse, LeaseStatus, LeaseTimeToLiveResponse, Member,
-        MemberAddResponse, MemberListResponse, MemberPromoteResponse, MemberRemoveResponse,
-        MemberUpdateResponse, PutResponse, RangeResponse, ResponseHeader, ResponseOp,
-        SnapshotResponse, StatusResponse, TxnIncrementResponse, TxnResponse, response_op,
-    };
-    pub use quorate_proto::mvccpb::event::EventType;
-    pub use quorate_proto::mvccpb::{Event, KeyValue};
-    pub use quorate_proto::v1::{
-        Claim, DeadReason, FinalizeResponse, IncrementResponse, ListTopicsResponse, Load,
-        Lock as LockStatus, LocksResponse, Message, MessageState, PrefixUsage, QuotaUsage,
-        RedriveResponse, SlowWatcher, TimesResponse, TopResponse, Topic, TopicSettings, TopicUsage,
-        UsageResponse,
-    };
-}
+/// A take keeps its message until the acknowledgement, so a call that expects its removal must not
+/// compile.
+///
+/// ```compile_fail,E0599
+/// async fn receive(client: quorate_client::Client) {
+///     client.take("jobs", 1).await;
+/// }
+/// ```
+#[cfg(doctest)]
+struct NoPlainTake;

@@ -11,9 +11,11 @@ use tokio::sync::Mutex;
 use tokio::time::Instant;
 use tonic::{Code, ConnectError, Status};
 
-use crate::auth::login::{Channel, Login, LoginLock, is_token_error};
-use crate::client::{Choice, Options, status_request};
+use crate::channel::{Channel, status_request};
+use crate::denial::is_token_error;
 use crate::endpoint::{Endpoint, EndpointError};
+use crate::login::{Login, LoginLock};
+use crate::options::{Choice, Options};
 use crate::session::{self, Sessions};
 
 /// The keep-alive interval. etcd's servers allow at most one ping every 5 s.

@@ -11,7 +11,8 @@ use quorate_proto::ErrorKind;
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tonic::{Code, ConnectError, Response, Status, Streaming};
 
-use crate::auth::login::{Channel, has_kind, is_denial, is_token_error};
+use crate::channel::Channel;
+use crate::denial::{has_kind, is_denial, is_token_error};
 use crate::endpoint::Endpoint;
 use crate::error::{Attempt, Error};
 use crate::pool::{Pool, SessionSupport, Slot, causes, text, unconnected};

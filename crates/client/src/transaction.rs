@@ -13,8 +13,8 @@ use quorate_proto::v1::transaction_client::TransactionClient;
 use quorate_proto::v1::{TransactRequest, TransactResponse};
 use tonic::Code;
 
-use crate::client::{RESPONSE_BYTES_MAX, kv};
-use crate::queue::queue;
+use crate::channel::{RESPONSE_BYTES_MAX, kv, queue};
+use crate::lease::LeaseOptions;
 use crate::request::txn::is_read_only;
 use crate::{Client, Error};
 
@@ -127,7 +127,8 @@ impl Client {
 
         let mut leases = BTreeMap::new();
         for ttl in ttls {
-            leases.insert(ttl, self.lease_grant_with_deadline(ttl).await?.id);
+            let lease = self.lease_grant(ttl, LeaseOptions::new().deadline()).await?;
+            leases.insert(ttl, lease.id);
         }
 
         for_each_operation(txn, &mut |operation| {

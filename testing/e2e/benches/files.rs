@@ -14,7 +14,7 @@ use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use quorate_client::{Client, Operation, Options, PutOptions, Txn};
+use quorate_client::{Client, Operation, Options, PutOptions, TopicOptions, Txn};
 use quorate_harness::process::{Process, quorate};
 use support::statistics::{median, spread};
 use support::{Cluster, MIB, Outcome, Server, number, print_line, process_field};
@@ -103,7 +103,7 @@ async fn main() -> Outcome<()> {
 async fn start() -> Outcome<(Cluster, Client)> {
     let cluster = Cluster::start(&Server::Quorate, &[]).await?;
     let client = Client::connect(cluster.urls.clone(), Options::new())?;
-    client.create_topic(TOPIC).await?;
+    client.create_topic(TOPIC, TopicOptions::new()).await?;
     Ok((cluster, client))
 }
 

@@ -10,10 +10,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tonic::{Response, Status};
 
-use super::lease;
-use crate::auth::login::Channel;
+use crate::channel::Channel;
 use crate::client::Client;
 use crate::error::{Error, Loss};
+use crate::lease;
 use crate::retry::BACKOFF_MAX;
 
 /// The number of renewals within one time to live.
@@ -25,10 +25,10 @@ impl Client {
     /// Renews a lease now, and then in the background until the result is dropped.
     ///
     /// ```no_run
-    /// use quorate_client::{Client, Error, PutOptions};
+    /// use quorate_client::{Client, Error, LeaseOptions, PutOptions};
     ///
     /// # async fn example(client: Client) -> Result<(), Error> {
-    /// let id = client.lease_grant(10).await?.id;
+    /// let id = client.lease_grant(10, LeaseOptions::new()).await?.id;
     /// let lease = client.keep_alive(id).await?;
     /// client.put("services/web1", "10.0.0.7:80", PutOptions::new().lease(id)).await?;
     /// println!("the registration has ended: {}", lease.lost().await);

@@ -7,7 +7,6 @@
 //! the put of its key is still in flight.
 
 use std::future::{pending, ready};
-use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::runtime::Handle;
@@ -18,8 +17,8 @@ use super::KeepAlive;
 use crate::message::{KeyValue, TxnResponse, response_op};
 use crate::retry::BACKOFF_MAX;
 use crate::{
-    Client, Condition, Error, Loss, Operation, PutOptions, RangeOptions, SortBy, SortOrder, Txn,
-    WatchOptions,
+    Client, Condition, Error, LeaseOptions, Loss, Operation, PutOptions, RangeOptions, SortBy,
+    SortOrder, Txn, WatchOptions,
 };
 
 /// A named lock, which contenders acquire in the order of their arrival. It is not reentrant.
@@ -114,17 +113,9 @@ impl Lock {
         self.acquire_until(ready(())).await
     }
 
-    /// Like [`Self::acquire_until`], but stops waiting after `timeout`.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Self::acquire`].
-    pub async fn acquire_within(&self, timeout: Duration) -> Result<Option<LockGuard>, Error> {
-        self.acquire_until(sleep(timeout)).await
-    }
-
     /// Waits for the lock until `stop` completes, and then removes its key and returns `None`.
-    /// `stop` does not interrupt the requests that create the key, so a free lock is acquired.
+    /// `stop` does not interrupt the requests that create the key, so a free lock is acquired. For
+    /// a timeout, pass `tokio::time::sleep(timeout)`.
     ///
     /// # Errors
     ///
@@ -177,7 +168,7 @@ impl Lock {
     /// Creates a key. Returns its guard, which may not hold the lock yet, and its predecessor.
     async fn enqueue(&self) -> Result<(LockGuard, Option<KeyValue>), Error> {
         let client = &self.client;
-        let id = client.lease_grant(self.ttl).await?.id;
+        let id = client.lease_grant(self.ttl, LeaseOptions::new()).await?.id;
         let revoker = Revoker { client: client.clone(), id, is_done: false };
         let mut lease = client.keep_alive(id).await?;
 

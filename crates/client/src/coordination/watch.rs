@@ -21,9 +21,11 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 use tonic::{Code, Response, Status, Streaming};
 
-use crate::auth::login::{Channel, cancel_status};
-use crate::client::{Client, RESPONSE_BYTES_MAX, count, kv};
+use crate::channel::{Channel, RESPONSE_BYTES_MAX, kv};
+use crate::client::Client;
+use crate::denial::cancel_status;
 use crate::error::Error;
+use crate::kv::count;
 use crate::message::Event;
 use crate::request::{Span, ZERO};
 use crate::retry::{self, BACKOFF_MAX, BACKOFF_MIN};
@@ -83,6 +85,7 @@ impl Client {
     /// # Errors
     ///
     /// As for [`Self::get`]. The request timeout applies to the whole history.
+    #[doc(hidden)]
     pub async fn history(&self, key: impl Into<Bytes>) -> Result<(Vec<Event>, i64), Error> {
         let key = key.into();
         let mut compacted = 0;

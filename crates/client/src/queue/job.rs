@@ -1,14 +1,21 @@
-//! The job that a worker passes to its handler.
+//! The job that a worker passes to its handler, and its outcome.
+//!
+//! **Invariant:** a worker never acknowledges a job whose last transaction has not succeeded. The
+//! job would be gone, although its result may not be stored.
 
 use std::iter::successors;
 
 use bytes::Bytes;
 
-use super::record::{Record, TxnFailure};
 use super::txn::{QueueTxn, QueueTxnResponse};
 use crate::client::Client;
 use crate::error::Error;
 use crate::message::Message;
+use crate::records::{Record, TxnFailure};
+
+/// The delivery from which a job is dead if it ignores a rejected transaction. Its handler may
+/// take that rejection for "already done", and would then repeat the job forever.
+const REJECTED_DELIVERIES_MAX: u32 = 5;
 
 /// The reason why a job has failed. The operator `?` converts any error to it.
 pub type JobError = Box<dyn std::error::Error + Send + Sync>;
@@ -132,6 +139,7 @@ impl Job {
 
     /// Reports the failure of this job's last transaction, if another client or process has sent
     /// it. The worker then treats the job as if [`Self::transact`] had failed.
+    #[doc(hidden)]
     pub fn report(&self, failure: &TxnFailure) {
         let failed = || Record::TxnFailed(failure.clone());
         self.client.records.advance(&[self.message.delivery], failed);
@@ -157,6 +165,36 @@ impl Outcome {
             Self::FailedPermanently(error.to_string())
         } else {
             Self::Failed(error.to_string())
+        }
+    }
+
+    /// Corrects the result of a handler by the `record` of its calls.
+    pub(super) fn with_record(self, record: &Record, delivery_count: u32) -> Self {
+        match record {
+            Record::Acknowledged => Self::Acknowledged,
+            Record::Released => Self::Unprocessed,
+            Record::TxnFailed(failure) if self == Self::Succeeded => {
+                Self::of_ignored(failure, delivery_count)
+            }
+            Record::Untouched | Record::TxnFailed(_) => self,
+        }
+    }
+
+    /// Returns the outcome of a job whose handler has reported success despite `failure`.
+    fn of_ignored(failure: &TxnFailure, delivery_count: u32) -> Self {
+        // The fix precedes the cause, because a message keeps only the beginning of its error.
+        let (TxnFailure::Rejected(cause) | TxnFailure::Unconfirmed(cause)) = failure;
+        let text = format!(
+            "the job ignored a failed transaction; check its result and try again, or, if the \
+             work is already done, acknowledge the job (Job::ack, or 'quorate ack' in a shell): \
+             {cause}"
+        );
+
+        match failure {
+            TxnFailure::Rejected(_) if delivery_count >= REJECTED_DELIVERIES_MAX => {
+                Self::FailedPermanently(text)
+            }
+            TxnFailure::Rejected(_) | TxnFailure::Unconfirmed(_) => Self::Failed(text),
         }
     }
 

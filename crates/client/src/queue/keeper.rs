@@ -11,8 +11,8 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use super::DELIVERIES_MAX;
-use super::worker::{Worker, describe_process};
+use super::deliveries::DELIVERIES_MAX;
+use super::settings::Settings;
 use crate::message::Message;
 
 /// The shortest time that a member gets to answer an extension.
@@ -46,15 +46,18 @@ struct Held {
 }
 
 impl Keeper {
-    pub(super) fn spawn(worker: &Worker) -> Self {
+    pub(super) fn spawn(settings: &Settings) -> Self {
         let state = State { held: BTreeMap::new(), active_at: Instant::now() };
         let state = Arc::new(Mutex::new(state));
 
         let mut task = JoinSet::new();
-        let worker = worker.clone();
+        let settings = settings.clone();
         let shared = Arc::clone(&state);
         task.spawn(async move {
-            tokio::join!(keep_extending(&worker, &shared), log_long_jobs(&worker.topic, &shared));
+            tokio::join!(
+                keep_extending(&settings, &shared),
+                log_long_jobs(&settings.topic, &shared)
+            );
         });
         Self { state, _task: task }
     }
@@ -133,9 +136,9 @@ impl State {
 }
 
 /// Extends all deliveries in one request, whenever the oldest one needs it.
-async fn keep_extending(worker: &Worker, state: &Mutex<State>) {
-    let Worker { client, topic, job_timeout, .. } = worker;
-    let interval = worker.extension_interval();
+async fn keep_extending(settings: &Settings, state: &Mutex<State>) {
+    let Settings { client, topic, job_timeout, .. } = settings;
+    let interval = settings.extension_interval();
 
     // A silent member must not use up the time that the deliveries have left.
     let attempt_timeout = ATTEMPT_TIMEOUT_MIN.max(interval / 2);
@@ -158,7 +161,7 @@ async fn keep_extending(worker: &Worker, state: &Mutex<State>) {
         }
 
         for batch in deliveries.chunks(DELIVERIES_MAX) {
-            let request = worker.extend_request(batch.to_vec());
+            let request = settings.extend_request(batch.to_vec());
             match client.extend_afresh(&request, Some(attempt_timeout)).await {
                 Ok(unknown) => {
                     state.lock().on_extended(batch, &unknown.into_iter().collect(), sent_at)
@@ -187,4 +190,11 @@ async fn log_long_jobs(topic: &str, state: &Mutex<State>) {
             tracing::warn!("job {id} of '{topic}' has run for a minute in {}", describe_process());
         }
     }
+}
+
+/// Returns the id and the host of this process, by which an operator finds the worker.
+pub(super) fn describe_process() -> String {
+    let system = rustix::system::uname();
+    let host = system.nodename().to_string_lossy();
+    format!("process {} on {host}", std::process::id())
 }

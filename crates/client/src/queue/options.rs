@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use quorate_proto::v1::{NackRequest, PurgeRequest};
+use bytes::Bytes;
+use quorate_proto::v1::{AppendRequest, NackRequest, PeekRequest, PurgeRequest, RedriveRequest};
 
-use super::millis;
 use crate::message::{MessageState, TopicSettings};
 
 /// The length of a failure's text that the cluster keeps.
@@ -59,7 +59,114 @@ impl TopicOptions {
     }
 }
 
-/// The details of a failure, for [`Client::nack_with`](crate::Client::nack_with).
+/// Messages that are sent together. Any list of bodies converts to a batch without a delay.
+///
+/// ```no_run
+/// # use std::time::Duration;
+/// # use quorate_client::{Batch, Client, Error};
+/// # async fn example(client: Client) -> Result<(), Error> {
+/// client.append("mails", ["welcome"]).await?;
+/// client.append("mails", Batch::new(["reminder"]).delay(Duration::from_hours(24))).await?;
+/// # Ok(())
+/// # }
+/// ```
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Batch {
+    messages: Vec<Bytes>,
+    delay: Duration,
+}
+
+impl Batch {
+    /// Creates a batch with these bodies.
+    pub fn new(messages: impl IntoIterator<Item: Into<Bytes>>) -> Self {
+        Self { messages: messages.into_iter().map(Into::into).collect(), delay: Duration::ZERO }
+    }
+
+    /// Sets the time before which no worker receives the messages. The cluster rejects a delay of
+    /// more than 365 days.
+    #[must_use]
+    pub fn delay(self, delay: Duration) -> Self {
+        Self { delay, ..self }
+    }
+
+    pub(super) fn into_request(self, topic: String) -> AppendRequest {
+        AppendRequest { topic, messages: self.messages, delay_ms: millis(self.delay) }
+    }
+}
+
+impl<I: IntoIterator<Item: Into<Bytes>>> From<I> for Batch {
+    fn from(messages: I) -> Self {
+        Self::new(messages)
+    }
+}
+
+/// The messages that [`Client::peek`](crate::Client::peek) returns.
+///
+/// ```
+/// use quorate_client::PeekOptions;
+/// use quorate_client::message::MessageState;
+///
+/// let next_ten = PeekOptions::new().max(10);
+/// let dead_letters = PeekOptions::new().state(MessageState::Dead).after(500).max(100);
+/// ```
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct PeekOptions {
+    /// The request, except for its topic.
+    rest: PeekRequest,
+}
+
+impl PeekOptions {
+    /// Selects the first waiting message, which the next take would return.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Returns up to `count` messages instead of one.
+    #[must_use]
+    pub fn max(mut self, count: u32) -> Self {
+        self.rest.max = count;
+        self
+    }
+
+    /// Selects the messages in this state. Waiting messages are in the order of their delivery, and
+    /// all others in the order of their ids. This option replaces [`Self::all_states`].
+    #[must_use]
+    pub fn state(mut self, state: MessageState) -> Self {
+        self.rest.set_state(state);
+        self.rest.all_states = false;
+        self
+    }
+
+    /// Selects the messages in any state, in the order of their ids. This option replaces
+    /// [`Self::state`].
+    #[must_use]
+    pub fn all_states(mut self) -> Self {
+        self.rest.set_state(MessageState::Waiting);
+        self.rest.all_states = true;
+        self
+    }
+
+    /// Begins after this id. The cluster rejects that unless the list is in the order of the ids.
+    #[must_use]
+    pub fn after(mut self, id: u64) -> Self {
+        self.rest.after_id = id;
+        self
+    }
+
+    /// Selects only the message with this id, in any state. The result is empty if it has finished
+    /// or was removed. The cluster rejects this option together with another selection.
+    #[must_use]
+    pub fn id(mut self, id: u64) -> Self {
+        self.rest.id = Some(id);
+        self
+    }
+
+    pub(super) fn into_request(self, topic: String) -> PeekRequest {
+        PeekRequest { topic, ..self.rest }
+    }
+}
+
+/// The details of a failure, for [`Client::nack`](crate::Client::nack).
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct NackOptions {
     delay: Duration,
@@ -101,6 +208,51 @@ impl NackOptions {
     }
 }
 
+/// The dead letters that [`Client::redrive`](crate::Client::redrive) moves.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RedriveOptions {
+    /// The request, except for its topic.
+    rest: RedriveRequest,
+}
+
+impl RedriveOptions {
+    /// Selects all dead letters. The other methods narrow the selection.
+    pub fn all() -> Self {
+        Self { rest: RedriveRequest::default() }
+    }
+
+    /// Selects at most `count` messages. The limit is 10,000, which is also the meaning of 0.
+    #[must_use]
+    pub fn max(mut self, count: u32) -> Self {
+        self.rest.max = count;
+        self
+    }
+
+    /// Selects only ids above this one. Pass the `last_id` of the previous response, so that jobs
+    /// which fail again are not selected twice.
+    #[must_use]
+    pub fn after(mut self, id: u64) -> Self {
+        self.rest.after_id = id;
+        self
+    }
+
+    /// Selects only the messages with these ids, at most 10,000. An empty list selects nothing.
+    #[must_use]
+    pub fn ids(mut self, ids: impl IntoIterator<Item = u64>) -> Self {
+        self.rest.ids = Vec::from_iter(ids);
+
+        // In a request, an empty list would select all dead letters. No message has the id 0.
+        if self.rest.ids.is_empty() {
+            self.rest.ids.push(0);
+        }
+        self
+    }
+
+    pub(super) fn into_request(self, topic: String) -> RedriveRequest {
+        RedriveRequest { topic, ..self.rest }
+    }
+}
+
 /// The messages that [`Client::purge`](crate::Client::purge) removes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PurgeOptions {
@@ -138,6 +290,11 @@ impl PurgeOptions {
     }
 }
 
+/// Converts a duration to milliseconds. It rounds up, because no message may be early.
+pub(super) fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_nanos().div_ceil(1_000_000)).unwrap_or(u64::MAX)
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -145,6 +302,14 @@ mod tests {
     #[test]
     fn a_long_error_is_cut_between_characters() {
         assert_eq!(NackOptions::new().error("€".repeat(1000)).error, "€".repeat(170));
+    }
+
+    #[test]
+    fn the_last_selection_of_states_counts() {
+        let dead = PeekOptions::new().state(MessageState::Dead);
+        let all = PeekOptions::new().all_states();
+        assert_eq!(dead.clone().all_states(), all);
+        assert_eq!(all.state(MessageState::Dead), dead);
     }
 
     #[test]

@@ -11,16 +11,17 @@
 
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use quorate_proto::v1::{AckAndTakeRequest, ExtendRequest, NackRequest, TakeRequest};
 use tokio::time::{Instant, sleep};
 use tonic::Code;
 
 use super::keeper::Keeper;
-use super::run::Run;
-use super::slots::{Event, Request, Taken};
+use super::options::millis;
+use super::settings::Settings;
+use super::slots::{Event, Phase, Request, Slots, Taken};
 use super::take::Take;
-use super::worker::Worker;
-use super::{millis, queue};
+use crate::channel::queue;
 use crate::error::Error;
 use crate::message::Message;
 use crate::retry::BACKOFF_MAX;
@@ -28,19 +29,28 @@ use crate::retry::BACKOFF_MAX;
 /// The status codes of requests that fail again until a person intervenes.
 const PERMANENT: [Code; 3] = [Code::NotFound, Code::InvalidArgument, Code::Unimplemented];
 
-impl Run<'_> {
+/// The sender of a run's requests.
+#[derive(Clone, Copy)]
+pub(super) struct Requests<'a> {
+    pub(super) settings: &'a Settings,
+    pub(super) keeper: &'a Keeper,
+    /// The slots, of which a request reads only the phase.
+    pub(super) slots: &'a Mutex<Slots>,
+}
+
+impl Requests<'_> {
     /// Executes a request, and returns the event with which it ends. Only a take can fail.
-    pub(super) async fn send(&self, request: Request) -> Result<Event, Error> {
+    pub(super) async fn send(self, request: Request) -> Result<Event, Error> {
         Ok(match request {
             Request::Take { max, wait } => Event::Taken(self.take(max, wait).await?),
             Request::Ack { deliveries, take_max } => self.acknowledge(&deliveries, take_max).await,
             Request::Confirm { deliveries, is_exclusive } => {
-                let plain = self.worker.extend_request(deliveries);
+                let plain = self.settings.extend_request(deliveries);
                 self.confirm(ExtendRequest { is_exclusive, ..plain }).await
             }
             Request::Release { deliveries } => {
                 let count = deliveries.len();
-                let plain = self.worker.nack_request(deliveries);
+                let plain = self.settings.nack_request(deliveries);
                 self.nack(NackRequest { is_unprocessed: true, ..plain }).await;
                 Event::Released { count }
             }
@@ -48,17 +58,17 @@ impl Run<'_> {
     }
 
     /// Returns deliveries to their topic.
-    pub(super) async fn nack(&self, request: NackRequest) {
-        let send = || self.worker.client.send_nack(request.clone());
-        self.report(&request.deliveries, Retries::new(&self.keeper), send).await;
+    pub(super) async fn nack(self, request: NackRequest) {
+        let send = || self.settings.client.send_nack(request.clone());
+        self.report(&request.deliveries, Retries::new(self.keeper), send).await;
         self.keeper.release(&request.deliveries);
     }
 
     /// Takes up to `max` messages.
     async fn take(&self, max: usize, wait: Duration) -> Result<Taken, Error> {
-        let Worker { client, topic, .. } = self.worker;
+        let Settings { client, topic, .. } = self.settings;
         let request = self.take_request(max);
-        let mut retries = Retries::new(&self.keeper);
+        let mut retries = Retries::new(self.keeper);
         let mut take = Take::new(client, &request, wait);
 
         loop {
@@ -83,11 +93,11 @@ impl Run<'_> {
     /// Holds the jobs of a take whose first attempt was at `begun`.
     fn receive(&self, messages: Vec<Message>, begun: Instant) -> Taken {
         self.keeper.hold(&messages);
-        Taken { messages, is_late: begun.elapsed() >= self.worker.extension_interval() }
+        Taken { messages, is_late: begun.elapsed() >= self.settings.extension_interval() }
     }
 
     fn take_request(&self, max: usize) -> TakeRequest {
-        let Worker { topic, ack_within, concurrency, .. } = self.worker;
+        let Settings { topic, ack_within, concurrency, .. } = self.settings;
         TakeRequest {
             topic: topic.clone(),
             max: u32::try_from(max).unwrap_or(u32::MAX),
@@ -98,8 +108,8 @@ impl Run<'_> {
 
     /// Extends the deliveries of jobs that have not begun, and drops those that are lost.
     async fn confirm(&self, request: ExtendRequest) -> Event {
-        let Worker { client, topic, .. } = self.worker;
-        let mut retries = Retries::new(&self.keeper);
+        let Settings { client, topic, .. } = self.settings;
+        let mut retries = Retries::new(self.keeper);
 
         let lost = loop {
             if self.is_stopping() {
@@ -125,7 +135,7 @@ impl Run<'_> {
         let taken = match take_max {
             Some(max) => Some(self.ack_and_take(deliveries, max).await),
             None => {
-                self.ack(deliveries, Retries::new(&self.keeper)).await;
+                self.ack(deliveries, Retries::new(self.keeper)).await;
                 None
             }
         };
@@ -145,8 +155,8 @@ impl Run<'_> {
             is_shared,
         };
         let call = |channel| async { queue(channel).ack_and_take(request.clone()).await };
-        let mut retries = Retries::new(&self.keeper);
-        let mut write = self.worker.client.pool.begin_write();
+        let mut retries = Retries::new(self.keeper);
+        let mut write = self.settings.client.pool.begin_write();
 
         loop {
             let error = match write.send(Duration::ZERO, call).await {
@@ -172,7 +182,7 @@ impl Run<'_> {
     }
 
     async fn ack(&self, deliveries: &[u64], retries: Retries<'_>) {
-        let Worker { client, topic, .. } = self.worker;
+        let Settings { client, topic, .. } = self.settings;
         let send = || client.ack(topic.clone(), deliveries.to_vec());
         self.report(deliveries, retries, send).await;
     }
@@ -199,7 +209,7 @@ impl Run<'_> {
 
     /// Logs the jobs whose reports had no effect.
     fn warn_of_ended(&self, unknown: &[u64]) {
-        let Worker { topic, has_outside_acks, .. } = self.worker;
+        let Settings { topic, has_outside_acks, .. } = self.settings;
         if *has_outside_acks {
             return;
         }
@@ -216,7 +226,7 @@ impl Run<'_> {
         error: &Error,
         retries: &mut Retries<'_>,
     ) -> bool {
-        let Worker { topic, ack_within, .. } = self.worker;
+        let Settings { topic, ack_within, .. } = self.settings;
 
         let is_overdue = self.is_stopping() && retries.begun.elapsed() >= *ack_within;
         if is_overdue || is_permanent(error) {
@@ -230,9 +240,13 @@ impl Run<'_> {
         true
     }
 
+    fn is_stopping(&self) -> bool {
+        self.slots.lock().phase() != Phase::Running
+    }
+
     /// Names the jobs of one request for the log.
     fn describe(&self, deliveries: &[u64]) -> String {
-        let topic = &self.worker.topic;
+        let topic = &self.settings.topic;
         match self.keeper.ids(deliveries).as_slice() {
             [id] => format!("job {id} of '{topic}'"),
             ids => format!("{} jobs of '{topic}'", ids.len()),

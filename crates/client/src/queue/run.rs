@@ -16,10 +16,10 @@ use tokio::time::sleep;
 
 use super::job::{Job, JobError, Outcome};
 use super::keeper::Keeper;
-use super::millis;
-use super::options::NackOptions;
+use super::options::{NackOptions, millis};
+use super::requests::Requests;
+use super::settings::Settings;
 use super::slots::{Event, Phase, Slots, Step};
-use super::worker::{Tally, Worker};
 use crate::error::Error;
 use crate::message::Message;
 
@@ -31,10 +31,29 @@ const TIMEOUT_STEPS: u32 = 20;
 /// long, so that the process can end any threads of theirs before another worker begins.
 const INTERRUPTION_MAX: Duration = Duration::from_secs(3);
 
-/// The state that the requests and the jobs of one run share. The requests are in `requests.rs`.
+/// The results of the handlers that a [`Worker`](crate::Worker) has run.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Tally {
+    /// The number of successes.
+    pub succeeded: u64,
+    /// The number of failures. One message can fail several times.
+    pub failed: u64,
+}
+
+impl Tally {
+    fn add(&mut self, outcome: &Outcome) {
+        match outcome {
+            Outcome::Succeeded | Outcome::Acknowledged => self.succeeded += 1,
+            Outcome::Failed(_) | Outcome::FailedPermanently(_) => self.failed += 1,
+            Outcome::Unprocessed | Outcome::Interrupted => {}
+        }
+    }
+}
+
+/// The state that the requests and the jobs of one run share.
 pub(super) struct Run<'a> {
-    pub(super) worker: &'a Worker,
-    pub(super) keeper: Keeper,
+    settings: &'a Settings,
+    keeper: Keeper,
     /// Only the loop changes the slots. The requests and the jobs read their phase.
     slots: Mutex<Slots>,
     /// The wake-up for the jobs that wait for an interruption.
@@ -42,11 +61,11 @@ pub(super) struct Run<'a> {
 }
 
 impl<'a> Run<'a> {
-    pub(super) fn new(worker: &'a Worker) -> Self {
+    pub(super) fn new(settings: &'a Settings) -> Self {
         Self {
-            worker,
-            keeper: Keeper::spawn(worker),
-            slots: Mutex::new(Slots::new(worker.concurrency, worker.stops_when_empty)),
+            settings,
+            keeper: Keeper::spawn(settings),
+            slots: Mutex::new(Slots::new(settings.concurrency, settings.stops_when_empty)),
             interrupted: Notify::new(),
         }
     }
@@ -97,7 +116,7 @@ impl<'a> Run<'a> {
                                 jobs.push(self.process(&handler, message));
                             }
                         }
-                        Some(Step::Send(request)) => requests.push(self.send(request)),
+                        Some(Step::Send(request)) => requests.push(self.requests().send(request)),
                         Some(Step::End) => break,
                         None => may_have_step = false,
                     }
@@ -115,8 +134,8 @@ impl<'a> Run<'a> {
         failure.map_or(Ok(tally), Err)
     }
 
-    pub(super) fn is_stopping(&self) -> bool {
-        self.phase() != Phase::Running
+    fn requests(&self) -> Requests<'_> {
+        Requests { settings: self.settings, keeper: &self.keeper, slots: &self.slots }
     }
 
     fn phase(&self) -> Phase {
@@ -129,20 +148,20 @@ impl<'a> Run<'a> {
         H: Fn(Job) -> F,
         F: Future<Output = Result<(), JobError>>,
     {
-        let Worker { topic, ack_within, .. } = self.worker;
+        let Settings { topic, ack_within, .. } = self.settings;
         let Message { id, delivery, delivery_count, .. } = message;
 
         // A stop may have arrived while an earlier job of the same step was blocking the task.
-        let outcome = if self.is_stopping() {
-            Outcome::Unprocessed
-        } else {
+        let outcome = if self.phase() == Phase::Running {
             self.handle(handler, message).await
+        } else {
+            Outcome::Unprocessed
         };
 
         let unextended = self.keeper.on_ended(delivery);
         if let Some(request) = self.nack_for(&outcome, delivery, delivery_count) {
             // The box keeps the future of a job that simply succeeds small.
-            Box::pin(self.nack(request)).await;
+            Box::pin(self.requests().nack(request)).await;
         } else if outcome == Outcome::Acknowledged {
             self.keeper.release(&[delivery]);
         } else if unextended >= *ack_within {
@@ -157,7 +176,7 @@ impl<'a> Run<'a> {
         H: Fn(Job) -> F,
         F: Future<Output = Result<(), JobError>>,
     {
-        let Worker { client, topic, .. } = self.worker;
+        let Settings { client, topic, .. } = self.settings;
         let Message { id, delivery, delivery_count, .. } = message;
 
         let record = client.records.open(delivery);
@@ -175,7 +194,7 @@ impl<'a> Run<'a> {
             }
         };
         let returned = catch_panic(attempt).await;
-        let outcome = record.close().outcome(returned.clone(), delivery_count);
+        let outcome = returned.clone().with_record(&record.close(), delivery_count);
 
         // An error after a successful transaction changes nothing, but still belongs in the log.
         if let Some(error) = outcome.error().or(returned.error()) {
@@ -186,7 +205,7 @@ impl<'a> Run<'a> {
 
     /// Waits for the end of a job's time, and returns its failure.
     async fn time_out(&self) -> Outcome {
-        let Some(limit) = self.worker.job_timeout else { return pending().await };
+        let Some(limit) = self.settings.job_timeout else { return pending().await };
 
         for _ in 0..TIMEOUT_STEPS {
             self.keeper.record_activity();
@@ -215,8 +234,8 @@ impl<'a> Run<'a> {
         delivery: u64,
         delivery_count: u32,
     ) -> Option<NackRequest> {
-        let Worker { topic, backoff_min, backoff_max, .. } = self.worker;
-        let plain = || self.worker.nack_request(vec![delivery]);
+        let Settings { topic, backoff_min, backoff_max, .. } = self.settings;
+        let plain = || self.settings.nack_request(vec![delivery]);
         let nack = |options: NackOptions| options.into_request(topic.clone(), vec![delivery]);
 
         Some(match outcome {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use quorate_proto::v1::{TakeRequest, TakeWaitRequest};
 use tokio::time::Instant;
 
-use super::queue;
+use crate::channel::queue;
 use crate::client::Client;
 use crate::error::Error;
 use crate::message::Message;

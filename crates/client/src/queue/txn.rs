@@ -1,15 +1,13 @@
 //! Transactions over keys and topics.
 
-use std::time::Duration;
-
-use bytes::Bytes;
 use quorate_proto::v1::{AckRequest, TransactRequest, TransactResponse};
+use tonic::Code;
 
-use super::append_request;
-use super::record::{Record, TxnFailure};
+use super::options::Batch;
 use crate::client::Client;
 use crate::error::Error;
 use crate::message::TxnResponse;
+use crate::records::{Record, TxnFailure};
 use crate::request::txn::Txn;
 
 /// A [`Txn`] that also acknowledges deliveries and sends messages, if its conditions hold.
@@ -28,6 +26,7 @@ pub struct QueueTxn {
 
 /// The result of a [`QueueTxn`].
 #[derive(Clone, Debug, PartialEq)]
+#[non_exhaustive]
 pub struct QueueTxnResponse {
     /// The result of the keys. Unless it has `succeeded`, nothing was acknowledged or sent.
     pub txn: TxnResponse,
@@ -54,29 +53,10 @@ impl QueueTxn {
         self
     }
 
-    /// Adds messages to send.
+    /// Adds messages to send. To delay them, pass a [`Batch`].
     #[must_use]
-    pub fn append<I>(self, topic: impl Into<String>, messages: I) -> Self
-    where
-        I: IntoIterator,
-        I::Item: Into<Bytes>,
-    {
-        self.append_delayed(topic, messages, Duration::ZERO)
-    }
-
-    /// Adds messages that no worker receives before `delay` has passed.
-    #[must_use]
-    pub fn append_delayed<I>(
-        mut self,
-        topic: impl Into<String>,
-        messages: I,
-        delay: Duration,
-    ) -> Self
-    where
-        I: IntoIterator,
-        I::Item: Into<Bytes>,
-    {
-        self.request.appends.push(append_request(topic.into(), messages, delay));
+    pub fn append(mut self, topic: impl Into<String>, messages: impl Into<Batch>) -> Self {
+        self.request.appends.push(messages.into().into_request(topic.into()));
         self
     }
 }
@@ -114,5 +94,19 @@ impl QueueTxnResponse {
     fn of(response: TransactResponse) -> Self {
         let first_ids = response.appends.iter().map(|append| append.first_id).collect();
         Self { txn: response.txn.unwrap_or_default(), first_ids }
+    }
+}
+
+impl TxnFailure {
+    /// Returns the failure in the result of a transaction, or `None` if it has succeeded.
+    pub fn of(result: &Result<QueueTxnResponse, Error>) -> Option<Self> {
+        match result {
+            Ok(response) if response.txn.succeeded => None,
+            Ok(_) => Some(Self::Rejected("a condition was false".to_owned())),
+            Err(error @ Error::Rejected { code, .. }) if *code != Code::Unavailable => {
+                Some(Self::Rejected(error.to_string()))
+            }
+            Err(error) => Some(Self::Unconfirmed(error.to_string())),
+        }
     }
 }

@@ -6,17 +6,14 @@
 use std::future::pending;
 use std::time::Duration;
 
-use quorate_proto::v1::{ExtendRequest, NackRequest};
 use tokio::task::yield_now;
 
-use super::job::{Job, JobError, Outcome};
-use super::millis;
-use super::run::Run;
+use super::job::{Job, JobError};
+use super::keeper::describe_process;
+use super::run::{Run, Tally};
+use super::settings::Settings;
 use crate::client::Client;
 use crate::error::Error;
-
-/// The number of extensions within the visibility timeout. One of them may fail.
-const EXTENSIONS_PER_PERIOD: u32 = 3;
 
 /// A loop that runs a handler for each message of a topic.
 ///
@@ -59,25 +56,7 @@ const EXTENSIONS_PER_PERIOD: u32 = 3;
 /// exactly once, use [`Job::transact`].
 #[derive(Clone, Debug)]
 pub struct Worker {
-    pub(super) client: Client,
-    pub(super) topic: String,
-    pub(super) concurrency: usize,
-    pub(super) ack_within: Duration,
-    pub(super) job_timeout: Option<Duration>,
-    pub(super) backoff_min: Duration,
-    pub(super) backoff_max: Duration,
-    pub(super) stops_when_empty: bool,
-    /// True if another process may acknowledge a job, which the worker cannot see.
-    pub(super) has_outside_acks: bool,
-}
-
-/// The results of the handlers that a [`Worker`] has run.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Tally {
-    /// The number of successes.
-    pub succeeded: u64,
-    /// The number of failures. One message can fail several times.
-    pub failed: u64,
+    settings: Settings,
 }
 
 impl Worker {
@@ -95,7 +74,7 @@ impl Worker {
 
     /// Creates a worker for an existing topic. It runs one job at a time.
     pub fn new(client: &Client, topic: impl Into<String>) -> Self {
-        Self {
+        let settings = Settings {
             client: client.clone(),
             topic: topic.into(),
             concurrency: 1,
@@ -105,7 +84,8 @@ impl Worker {
             backoff_max: Self::BACKOFF_MAX_DEFAULT,
             stops_when_empty: false,
             has_outside_acks: false,
-        }
+        };
+        Self { settings }
     }
 
     /// Sets the number of jobs that run at the same time, which is at least 1.
@@ -116,15 +96,17 @@ impl Worker {
     /// If a job may have killed its previous workers, it runs alone. That way, only
     /// the message that causes the crashes becomes a dead letter.
     #[must_use]
-    pub fn concurrency(self, jobs: usize) -> Self {
-        Self { concurrency: jobs.max(1), ..self }
+    pub fn concurrency(mut self, jobs: usize) -> Self {
+        self.settings.concurrency = jobs.max(1);
+        self
     }
 
     /// Sets the visibility timeout, after which the job of a crashed worker is delivered again. It
     /// does not limit the duration of a job.
     #[must_use]
-    pub fn ack_within(self, ack_within: Duration) -> Self {
-        Self { ack_within: ack_within.max(Duration::from_millis(1)), ..self }
+    pub fn ack_within(mut self, ack_within: Duration) -> Self {
+        self.settings.ack_within = ack_within.max(Duration::from_millis(1));
+        self
     }
 
     /// Sets the time after which a handler is cancelled, and its attempt fails. `None` or zero
@@ -133,30 +115,35 @@ impl Worker {
     /// A handler that blocks its thread cannot be cancelled. Once it has blocked for this time, the
     /// worker's deliveries are left to expire. If the job then succeeds, it is still acknowledged.
     #[must_use]
-    pub fn job_timeout(self, limit: impl Into<Option<Duration>>) -> Self {
-        Self { job_timeout: limit.into().filter(|limit| !limit.is_zero()), ..self }
+    pub fn job_timeout(mut self, limit: impl Into<Option<Duration>>) -> Self {
+        self.settings.job_timeout = limit.into().filter(|limit| !limit.is_zero());
+        self
     }
 
     /// Sets the delay after a failure. It begins at `min`, and doubles with each delivery up to
     /// `max`. A random part of at most one half is subtracted.
     #[must_use]
-    pub fn backoff(self, min: Duration, max: Duration) -> Self {
-        Self { backoff_min: min, backoff_max: max, ..self }
+    pub fn backoff(mut self, min: Duration, max: Duration) -> Self {
+        self.settings.backoff_min = min;
+        self.settings.backoff_max = max;
+        self
     }
 
     /// Makes the worker stop once it has no job and no message is waiting. Delayed messages stay
     /// in the topic, including those of failed jobs.
     #[must_use]
-    pub fn until_empty(self) -> Self {
-        Self { stops_when_empty: true, ..self }
+    pub fn until_empty(mut self) -> Self {
+        self.settings.stops_when_empty = true;
+        self
     }
 
     /// Declares that a handler's own process may acknowledge its job, as under `take --exec`. A
     /// delivery that has ended before the worker's acknowledgement is then no cause for a warning.
     #[doc(hidden)]
     #[must_use]
-    pub fn with_outside_acks(self) -> Self {
-        Self { has_outside_acks: true, ..self }
+    pub fn with_outside_acks(mut self) -> Self {
+        self.settings.has_outside_acks = true;
+        self
     }
 
     /// Runs jobs forever, or [until the topic is empty](Self::until_empty).
@@ -218,44 +205,13 @@ impl Worker {
         H: Fn(Job) -> F,
         F: Future<Output = Result<(), JobError>>,
     {
-        tracing::info!("taking the jobs of '{}' in {}", self.topic, describe_process());
+        tracing::info!("taking the jobs of '{}' in {}", self.settings.topic, describe_process());
 
-        let run = Run::new(self);
+        let run = Run::new(&self.settings);
 
         // The keeper's new task may be queued on this thread, which a handler can block.
         yield_now().await;
 
         run.execute(handler, stop, interrupt).await
     }
-
-    /// Returns the time between two extensions of a delivery.
-    pub(super) fn extension_interval(&self) -> Duration {
-        self.ack_within / EXTENSIONS_PER_PERIOD
-    }
-
-    pub(super) fn extend_request(&self, deliveries: Vec<u64>) -> ExtendRequest {
-        let ack_within_ms = millis(self.ack_within);
-        ExtendRequest { topic: self.topic.clone(), deliveries, ack_within_ms, is_exclusive: false }
-    }
-
-    pub(super) fn nack_request(&self, deliveries: Vec<u64>) -> NackRequest {
-        NackRequest { topic: self.topic.clone(), deliveries, ..NackRequest::default() }
-    }
-}
-
-impl Tally {
-    pub(super) fn add(&mut self, outcome: &Outcome) {
-        match outcome {
-            Outcome::Succeeded | Outcome::Acknowledged => self.succeeded += 1,
-            Outcome::Failed(_) | Outcome::FailedPermanently(_) => self.failed += 1,
-            Outcome::Unprocessed | Outcome::Interrupted => {}
-        }
-    }
-}
-
-/// Returns the id and the host of this process, by which an operator finds the worker.
-pub(super) fn describe_process() -> String {
-    let system = rustix::system::uname();
-    let host = system.nodename().to_string_lossy();
-    format!("process {} on {host}", std::process::id())
 }

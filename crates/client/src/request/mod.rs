@@ -259,6 +259,27 @@ pub(crate) enum Put {
     Expiring(ExpiringPut),
 }
 
+/// Options for an increment.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct IncrementOptions {
+    pub(crate) ttl: i64,
+}
+
+impl IncrementOptions {
+    /// Returns the default options, which leave the key's expiry as it is.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Gives a key without an expiry one of this many seconds, unless that is 0. An existing expiry
+    /// does not change. Below the cluster version 0.6, only a new key gets the expiry.
+    #[must_use]
+    pub fn ttl(mut self, seconds: i64) -> Self {
+        self.ttl = seconds;
+        self
+    }
+}
+
 /// Options for a delete.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct DeleteOptions {

@@ -9,13 +9,13 @@ pub use quorate_proto::etcdserverpb::compare::{CompareResult as Relation, Target
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{Compare, CounterBounds, RequestOp, TxnIncrement, TxnRequest};
 
-use crate::request::{DeleteOptions, Put, PutOptions, RangeOptions};
+use crate::request::{DeleteOptions, IncrementOptions, Put, PutOptions, RangeOptions};
 
 /// An atomic transaction. It runs one list of operations if all conditions hold, and another list
 /// otherwise.
 ///
 /// ```
-/// use quorate_client::{Condition, Operation, PutOptions, Txn};
+/// use quorate_client::{Condition, IncrementOptions, Operation, PutOptions, Txn};
 ///
 /// let create = Txn::new()
 ///     .when([Condition::is_missing("lock")])
@@ -23,7 +23,7 @@ use crate::request::{DeleteOptions, Put, PutOptions, RangeOptions};
 ///
 /// let sell = Txn::new()
 ///     .when([Condition::at_least("stock", 1)])
-///     .and_then([Operation::increment("stock", -1)]);
+///     .and_then([Operation::increment("stock", -1, IncrementOptions::new())]);
 /// ```
 ///
 /// Counters in a transaction need the cluster version 0.6, and etcd has none. If one of them holds
@@ -167,13 +167,8 @@ impl Operation {
 
     /// Adds `by` to a counter, as [`Client::increment`](crate::Client::increment) does. Its
     /// response has the sum.
-    pub fn increment(key: impl Into<Bytes>, by: i64) -> Self {
-        Self::increment_with_ttl(key, by, 0)
-    }
-
-    /// Like [`Self::increment`], but a key without an expiry gets one of `ttl` seconds, unless that
-    /// is 0.
-    pub fn increment_with_ttl(key: impl Into<Bytes>, by: i64, ttl: i64) -> Self {
+    pub fn increment(key: impl Into<Bytes>, by: i64, options: IncrementOptions) -> Self {
+        let IncrementOptions { ttl } = options;
         Self { request: Request::RequestIncrement(TxnIncrement { key: key.into(), by, ttl }) }
     }
 

@@ -1,5 +1,6 @@
 //! Tests of the client against fake servers.
 
+mod names;
 mod retries;
 mod sessions;
 mod streams;

@@ -228,26 +228,21 @@ impl From<Error> for Failure {
 
 /// Formats the error of one endpoint, without the prefix "cannot connect to any endpoint".
 pub(super) fn cause(error: &Error) -> String {
-    match error {
-        Error::NotConnected { attempts } if attempts.len() == 1 => {
-            let attempt = &attempts[0];
-            if attempt.is_tls_failure {
-                format!("{attempt}; {TLS_HINT}")
-            } else {
-                attempt.to_string()
-            }
-        }
-        // The conversion adds the suggested fix.
-        Error::Rejected { .. } => Failure::from(error.clone()).to_string(),
-        Error::NotConnected { .. }
-        | Error::Endpoint(_)
-        | Error::Compacted { .. }
-        | Error::RevisionWentBack { .. }
-        | Error::Lost(_)
-        | Error::Blocked { .. }
-        | Error::NoAnswer { .. }
-        | Error::OutcomeUnknown { .. } => error.to_string(),
+    if let Error::NotConnected { attempts } = error
+        && let [attempt] = attempts.as_slice()
+    {
+        return if attempt.is_tls_failure {
+            format!("{attempt}; {TLS_HINT}")
+        } else {
+            attempt.to_string()
+        };
     }
+
+    if matches!(error, Error::Rejected { .. }) {
+        // The conversion adds the suggested fix.
+        return Failure::from(error.clone()).to_string();
+    }
+    error.to_string()
 }
 
 /// Returns the failure for a command that cannot start, with the exit code of a shell.
@@ -266,15 +261,10 @@ pub(super) fn cannot_run(program: &OsStr, error: &io::Error) -> Failure {
 /// Returns a suggested fix for an error whose message does not include one.
 fn hint(error: &Error) -> Option<&'static str> {
     match error {
-        Error::Endpoint(_)
-        | Error::Blocked { .. }
-        | Error::Lost(Loss::LeaseEnded | Loss::KeyDeleted) => None,
-        Error::Lost(Loss::NotRenewed) => {
-            Some("check the members with 'quorate status --cluster', or use a longer TTL")
-        }
+        Error::Endpoint(_) | Error::Blocked { .. } => None,
+        Error::Lost(loss) => hint_for_loss(*loss),
         Error::Compacted { .. } => Some("read the keys again, or use a later --rev"),
         Error::RevisionWentBack { .. } => Some("--initial does both"),
-        Error::Lost(Loss::AccessDenied) => Some(PERMISSION_HINT),
         Error::NotConnected { attempts }
             if attempts.iter().any(|attempt| attempt.is_tls_failure) =>
         {
@@ -308,6 +298,20 @@ fn hint(error: &Error) -> Option<&'static str> {
             Some("the server at this endpoint does not support this call")
         }
         Error::Rejected { .. } => hint_for_kind(error.kind()?),
+        // Clippy rejects this arm if it hides a variant that exists.
+        _ => None,
+    }
+}
+
+/// Returns a suggested fix for the loss of a lease, a lock or a leadership.
+fn hint_for_loss(loss: Loss) -> Option<&'static str> {
+    match loss {
+        Loss::LeaseEnded | Loss::KeyDeleted => None,
+        Loss::NotRenewed => {
+            Some("check the members with 'quorate status --cluster', or use a longer TTL")
+        }
+        Loss::AccessDenied => Some(PERMISSION_HINT),
+        _ => None,
     }
 }
 

@@ -6,7 +6,7 @@ use std::str::FromStr;
 
 use quorate_backup::continuous::{self, Point, format_time};
 use quorate_client::Client;
-use quorate_client::message::TimesResponse;
+use quorate_client::internal::TimesResponse;
 use quorate_config::duration;
 use quorate_server::CLOCK_TOLERANCE;
 use serde::Serialize;

@@ -12,7 +12,7 @@ use std::fs::File;
 use std::io::{self, Read, Write};
 use std::path::PathBuf;
 
-use quorate_client::TxnFailure;
+use quorate_client::internal::TxnFailure;
 
 use crate::output::note;
 

@@ -1,6 +1,6 @@
 //! The peer URL, as etcd's tools and scripts use it.
 
-use quorate_client::MemberListOptions;
+use quorate_client::{MemberAddOptions, MemberListOptions};
 use quorate_harness::clients::http::Request;
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::{Cluster, Member};
@@ -12,7 +12,12 @@ async fn the_peer_url_lists_the_members_as_etcd_does() {
     let member = &cluster.members[0];
     let client = member.client(WAIT_MAX);
     let learner_urls = ["http://127.0.0.1:1".to_owned()];
-    let learner = client.member_add(&learner_urls, true).await.unwrap().member.unwrap();
+    let learner = client
+        .member_add(&learner_urls, MemberAddOptions::new().learner())
+        .await
+        .unwrap()
+        .member
+        .unwrap();
     let header = member.status().await.unwrap().header.unwrap();
 
     let answer = Request::new("GET", "/members").send(member.peer_port).unwrap();
@@ -46,7 +51,10 @@ async fn a_member_joins_under_its_listed_name_or_its_advertised_address() {
         second.initial_cluster = format!("n1={},n2=http://localhost:{port}", first.peer_url());
         second.flags.push("--initial-cluster-state=existing".to_owned());
 
-        client.member_add(&[format!("http://{host}:{port}")], true).await.unwrap();
+        client
+            .member_add(&[format!("http://{host}:{port}")], MemberAddOptions::new().learner())
+            .await
+            .unwrap();
         second.start();
         second.wait_until_ready();
 

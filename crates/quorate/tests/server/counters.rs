@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::message::EventType;
-use quorate_client::{ErrorKind, PutOptions, RangeOptions, WatchOptions};
+use quorate_client::{
+    ErrorKind, IncrementOptions, LeaseOptions, PutOptions, RangeOptions, WatchOptions,
+};
 use quorate_proto::v1::IncrementRequest;
 use quorate_proto::v1::counter_client::CounterClient;
 use quorate_servers::Cluster;
@@ -15,7 +17,11 @@ async fn concurrent_increments_receive_each_sum_once() {
     let cluster = Cluster::start(3).await;
     let clients = [0, 1, 2].map(|first| cluster.client(first));
 
-    let increments = clients.iter().cycle().take(60).map(|client| client.increment("n", 1));
+    let increments = clients
+        .iter()
+        .cycle()
+        .take(60)
+        .map(|client| client.increment("n", 1, IncrementOptions::new()));
     let responses = join_all(increments).await;
 
     let mut sums = Vec::from_iter(responses.into_iter().map(|response| response.unwrap().value));
@@ -30,7 +36,7 @@ async fn a_watcher_sees_an_ordinary_put() {
     let mut watch = client.watch("n", WatchOptions::new()).await.unwrap();
 
     for (by, value) in [(5, "5"), (-7, "-2")] {
-        let response = client.increment_with_ttl("n", by, 600).await.unwrap();
+        let response = client.increment("n", by, IncrementOptions::new().ttl(600)).await.unwrap();
         assert_ne!(response.lease, 0);
 
         let [event] = watch.next().await.unwrap().events.try_into().unwrap();
@@ -61,7 +67,10 @@ async fn a_retry_counts_once_at_any_member_and_after_a_restart() {
     cluster.restart_all().await;
     repeat(&cluster).await;
 
-    assert_eq!(cluster.client(0).increment("n", 1).await.unwrap().value, 6);
+    assert_eq!(
+        cluster.client(0).increment("n", 1, IncrementOptions::new()).await.unwrap().value,
+        6
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -69,7 +78,7 @@ async fn each_error_has_its_kind_and_changes_nothing() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client(0);
     client.put("name", "Ada", PutOptions::new()).await.unwrap();
-    client.increment("min", i64::MIN).await.unwrap();
+    client.increment("min", i64::MIN, IncrementOptions::new()).await.unwrap();
     let all = async || client.get("", RangeOptions::new().prefix()).await.unwrap().kvs;
     let before = all().await;
 
@@ -80,7 +89,7 @@ async fn each_error_has_its_kind_and_changes_nothing() {
         ("n", i64::MAX, Some(ErrorKind::LeaseTtlTooLarge)),
         ("n", -1, None),
     ] {
-        let error = client.increment_with_ttl(key, -1, ttl).await.unwrap_err();
+        let error = client.increment(key, -1, IncrementOptions::new().ttl(ttl)).await.unwrap_err();
         assert!(error.kind() == kind && !error.is_outcome_unknown(), "{key}: {error}");
     }
 
@@ -95,8 +104,8 @@ async fn each_error_has_its_kind_and_changes_nothing() {
 async fn an_updated_key_keeps_the_deadline_that_the_client_has_asked_for() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client(0);
-    let with_deadline = client.lease_grant_with_deadline(30).await.unwrap().id;
-    let ordinary = client.lease_grant(30).await.unwrap().id;
+    let with_deadline = client.lease_grant(30, LeaseOptions::new().deadline()).await.unwrap().id;
+    let ordinary = client.lease_grant(30, LeaseOptions::new()).await.unwrap().id;
 
     for (key, lease) in [("code", with_deadline), ("service", ordinary)] {
         client.put(key, "old", PutOptions::new().lease(lease)).await.unwrap();

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_client::{PutOptions, RangeOptions};
+use quorate_client::{IncrementOptions, LeaseOptions, PutOptions, RangeOptions};
 use quorate_harness::clients::http::Request;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
@@ -123,11 +123,11 @@ async fn a_short_ttl_does_not_depend_on_the_election_timeout() {
 
     let put = Request::new("PUT", "/kv/rest?ttl=1").body(r#"{"value":1}"#);
     assert_eq!(cluster.members[0].send(&put).await.status, 200);
-    client.increment_with_ttl("counter", 1, 1).await.unwrap();
+    client.increment("counter", 1, IncrementOptions::new().ttl(1)).await.unwrap();
     client.put("txn", "", PutOptions::new().ttl(1)).await.unwrap();
 
     // A renewal needs the minimum, which would otherwise have to survive an election.
-    let lease = client.lease_grant_with_deadline(1).await.unwrap().id;
+    let lease = client.lease_grant(1, LeaseOptions::new().deadline()).await.unwrap().id;
     client.put("renewed", "", PutOptions::new().lease(lease)).await.unwrap();
     let renewal = Request::new("POST", &format!("/lease/{lease:x}/keep-alive"));
     assert_eq!(cluster.members[0].send(&renewal).await.json()["ttl"], 8);

@@ -1,6 +1,6 @@
 //! The verdict, the events and the figures (`docs/operating/monitoring.md`).
 
-use quorate_client::{PutOptions, RangeOptions};
+use quorate_client::{MemberAddOptions, PutOptions, RangeOptions, TopicOptions};
 use quorate_harness::clients::caller::Caller;
 use quorate_harness::clients::http::Request;
 use quorate_harness::process::WAIT_MAX;
@@ -124,7 +124,7 @@ async fn a_full_topic_is_an_event_until_it_has_space_again() {
     let member = &cluster.members[0];
     let client = member.client(WAIT_MAX);
 
-    client.create_topic("jobs").await.unwrap();
+    client.create_topic("jobs", TopicOptions::new()).await.unwrap();
     client.append("jobs", [vec![0; 300_000]]).await.unwrap();
     event(member, "A topic is full").await;
 
@@ -145,7 +145,11 @@ async fn a_change_of_the_members_appears_once() {
     wait_for("the figures of a leader", knows_voters).await;
 
     let urls = ["http://127.0.0.1:4".to_owned()];
-    member.client(WAIT_MAX).member_add_named("n4", &urls, true).await.unwrap();
+    member
+        .client(WAIT_MAX)
+        .member_add(&urls, MemberAddOptions::new().name("n4").learner())
+        .await
+        .unwrap();
 
     let added = async || {
         let mut found = events(member).await.events;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{ErrorKind, LeaderMove, LeaderMoved};
+use quorate_client::{ErrorKind, MoveLeaderOptions};
 use quorate_harness::clients::http::Request;
 use quorate_harness::process::WAIT_MAX;
 use quorate_servers::{Cluster, Member};
@@ -82,14 +82,14 @@ async fn a_follower_forwards_a_move_whose_suspension_survives_restarts() {
     let client = cluster.members[0].client(WAIT_MAX);
     let endpoint = cluster.members[0].endpoint();
 
-    let stale = LeaderMove { from: second, to: Some(first), suspension: None };
-    let rejected = client.move_leader_through(&endpoint, stale).await.unwrap_err();
+    let stale = MoveLeaderOptions::new().leader(second).target(first);
+    let rejected = client.move_leader(&endpoint, stale).await.unwrap_err();
     assert_eq!(rejected.kind(), Some(ErrorKind::NotLeader));
 
     let suspension = Some(Duration::from_secs(60));
-    let request = LeaderMove { from: preferred, to: Some(second), suspension };
-    let moved = client.move_leader_through(&endpoint, request).await.unwrap();
-    assert_eq!(moved, LeaderMoved { leader: second, suspension });
+    let request = MoveLeaderOptions::new().leader(preferred).target(second).suspension(suspension);
+    let moved = client.move_leader(&endpoint, request).await.unwrap();
+    assert_eq!((moved.leader, moved.suspension), (second, suspension));
 
     // In the end, no process that has heard the order itself is left.
     for member in &mut cluster.members {
@@ -108,18 +108,19 @@ async fn the_move_of_an_etcd_client_needs_the_leader_and_suspends_the_priorities
     let client = follower.client(WAIT_MAX);
     let target = follower.server().id();
 
-    let rejected = client.move_leader(&follower.endpoint(), target).await.unwrap_err();
+    let plain = MoveLeaderOptions::new().target(target);
+    let rejected = client.move_leader(&follower.endpoint(), plain.clone()).await.unwrap_err();
     assert_eq!(rejected.kind(), Some(ErrorKind::NotLeader));
 
-    preferred.client(WAIT_MAX).move_leader(&preferred.endpoint(), target).await.unwrap();
+    preferred.client(WAIT_MAX).move_leader(&preferred.endpoint(), plain).await.unwrap();
     sleep(2 * SETTLED).await;
     assert_eq!(cluster.leader().await, 0);
     let remaining = status(follower).await["priorities_suspended_ms"].as_u64().unwrap();
     assert_eq!((remaining + 500) / 1000, 594, "the default is ten minutes");
 
     // A move to the leader itself changes only the suspension.
-    let resume = LeaderMove { from: target, to: Some(target), suspension: Some(Duration::ZERO) };
-    client.move_leader_through(&follower.endpoint(), resume).await.unwrap();
+    let resume = MoveLeaderOptions::new().leader(target).target(target).suspension(Duration::ZERO);
+    client.move_leader(&follower.endpoint(), resume).await.unwrap();
     sleep(2 * TIMEOUT).await;
     assert_eq!(cluster.leader().await, 2);
 }

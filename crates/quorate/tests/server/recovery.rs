@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_client::{MemberListOptions, PutOptions, RangeOptions};
+use quorate_client::{MemberAddOptions, MemberListOptions, PutOptions, RangeOptions};
 use quorate_harness::clients::http::Request;
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::wait_for;
@@ -88,7 +88,7 @@ async fn forced_and_regrown(size: usize) -> Cluster {
 
     for member in others {
         let urls = member.config().node.urls;
-        first.client(WAIT_MAX).member_add(&urls, false).await.unwrap();
+        first.client(WAIT_MAX).member_add(&urls, MemberAddOptions::new()).await.unwrap();
         member.start().await;
         member.wait_until_ready().await;
     }

@@ -3,9 +3,12 @@
 use std::io::Cursor;
 use std::ops::Range;
 use std::path::Path;
+use std::time::Duration;
 
 use quorate_backup::{Backup, HashCheck, Scratch};
-use quorate_client::{Client, CompactOptions, PutOptions, RangeOptions, SnapshotFormat};
+use quorate_client::{
+    Client, CompactOptions, PeekOptions, PutOptions, RangeOptions, SnapshotFormat, TopicOptions,
+};
 use quorate_harness::process::WAIT_MAX;
 use quorate_servers::values::value;
 use quorate_servers::{Cluster, Member, logs};
@@ -16,10 +19,10 @@ const FLAGS: [&str; 2] = ["--snapshot-log-bytes=1000000", "--snapshot-trailing-b
 async fn a_member_that_was_down_receives_values_and_topics_and_restarts_with_them() {
     let mut cluster = Cluster::start_with(3, &FLAGS).await;
     let client = cluster.client(0);
-    client.create_topic("t").await.unwrap();
+    client.create_topic("t", TopicOptions::new()).await.unwrap();
     cluster.members[2].stop().await;
     client.append("t", ["taken", "waiting"]).await.unwrap();
-    client.take("t", 1).await.unwrap();
+    client.pop("t", 1, Some(Duration::ZERO)).await.unwrap();
 
     // The log is compacted only in whole segments of 32 MiB.
     let large = value(0).repeat(10);
@@ -32,7 +35,7 @@ async fn a_member_that_was_down_receives_values_and_topics_and_restarts_with_the
     let check = async |member: &Member, next_id: u64| {
         let client = member.client(WAIT_MAX);
         assert!(client.get("k0", RangeOptions::new()).await.unwrap().kvs[0].value == large);
-        assert_eq!(client.peek("t", 1).await.unwrap()[0].body, "waiting");
+        assert_eq!(client.peek("t", PeekOptions::new()).await.unwrap()[0].body, "waiting");
         assert_eq!(client.append("t", ["later"]).await.unwrap(), next_id);
     };
     check(&cluster.members[2], 3).await;

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_client::PutOptions;
+use quorate_client::{PutOptions, TopicOptions};
 use quorate_harness::clients::http::Request;
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::quota::{RETAIN, fill};
@@ -51,7 +51,7 @@ async fn fill_jobs(member: &Member) {
     let delayed = AppendRequest { topic: "jobs".into(), messages, delay_ms: HOUR_MS };
     queue.append(delayed).await.unwrap();
 
-    client.create_topic("other").await.unwrap();
+    client.create_topic("other", TopicOptions::new()).await.unwrap();
     client.append("other", ["0123456789"]).await.unwrap();
 }
 
@@ -117,7 +117,7 @@ async fn an_alarm_that_topics_cause_does_not_blame_the_keys() {
     let client = member.client(WAIT_MAX);
 
     // The shared space limits only appends, so empty topics can still fill the quota.
-    fill(async |number| client.create_topic(format!("t{number}")).await).await;
+    fill(async |number| client.create_topic(format!("t{number}"), TopicOptions::new()).await).await;
     member
         .metrics_where("the alarm is raised", |page| page.sum("etcd_debugging_server_alarms") > 0.0)
         .await;

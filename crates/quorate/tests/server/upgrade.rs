@@ -1,6 +1,8 @@
 //! The calls that change with the cluster version 0.6, before and after an upgrade is finalized.
 
-use quorate_client::{Client, Condition, Operation, PutOptions, RangeOptions, Txn};
+use quorate_client::{
+    Client, Condition, IncrementOptions, Operation, PutOptions, RangeOptions, Txn,
+};
 use quorate_harness::clients::http::Request;
 use quorate_node::Release;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -32,7 +34,7 @@ async fn counters_in_a_transaction_wait_for_the_finalization() {
     let cluster = start_unfinalized().await;
     let client = cluster.client(0);
     let compares = Txn::new().when([Condition::at_least("n", 0)]);
-    let adds = Txn::new().and_then([Operation::increment("n", 1)]);
+    let adds = Txn::new().and_then([Operation::increment("n", 1, IncrementOptions::new())]);
 
     for txn in [&compares, &adds] {
         let error = client.txn(txn.clone()).await.unwrap_err();
@@ -98,7 +100,10 @@ async fn an_increment_keeps_its_rule_in_a_replay_and_is_retried_across_the_final
     cluster.restart_all().await;
     repeat(&cluster).await;
 
-    assert_ne!(cluster.client(0).increment_with_ttl("n", 1, 600).await.unwrap().lease, 0);
+    assert_ne!(
+        cluster.client(0).increment("n", 1, IncrementOptions::new().ttl(600)).await.unwrap().lease,
+        0
+    );
 }
 
 #[tokio::test(start_paused = true)]

@@ -6,7 +6,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use quorate_client::{PutOptions, RangeOptions};
+use quorate_client::{PutOptions, RangeOptions, TopicOptions};
 use quorate_harness::clients::http::Request;
 use quorate_harness::clients::metrics::{Page, page_where};
 use quorate_harness::process::WAIT_MAX;
@@ -144,7 +144,11 @@ fn every_metric_is_documented() {
     runtime().block_on(async {
         let leader = cluster.leader().await;
         Request::new("GET", "/livez").send(cluster.members[leader].client_port).unwrap();
-        cluster.members[leader].client(WAIT_MAX).create_topic("jobs").await.unwrap();
+        cluster.members[leader]
+            .client(WAIT_MAX)
+            .create_topic("jobs", TopicOptions::new())
+            .await
+            .unwrap();
         let page = Page::of(&cluster.members[leader]);
         let mut expected = documented();
         // This metric has a series for each TLS file, and this cluster has none.

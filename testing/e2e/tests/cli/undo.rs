@@ -2,7 +2,9 @@
 
 use std::fs;
 
-use quorate_client::{Client, DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
+use quorate_client::{
+    Client, DeleteOptions, LeaseOptions, Operation, PutOptions, RangeOptions, Txn,
+};
 use quorate_harness::Cluster;
 use quorate_harness::clients::screen::Screen;
 use quorate_harness::process::{Outcome, WAIT_MAX, quorate, run, run_command};
@@ -74,7 +76,7 @@ impl Store {
     }
 
     fn lease(&self) -> i64 {
-        self.runtime.block_on(self.client.lease_grant(600)).unwrap().id
+        self.runtime.block_on(self.client.lease_grant(600, LeaseOptions::new())).unwrap().id
     }
 }
 

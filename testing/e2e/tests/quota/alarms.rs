@@ -1,6 +1,8 @@
 //! The behaviour of clusters with a small quota.
 
-use quorate_client::{Client, DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
+use quorate_client::{
+    Client, DeleteOptions, LeaseOptions, Operation, PutOptions, RangeOptions, Txn,
+};
 use quorate_harness::clients::http::Request;
 use quorate_harness::clients::metrics::Page;
 use quorate_harness::process::{Process, WAIT_MAX, run, run_command};
@@ -39,7 +41,7 @@ async fn a_full_member_rejects_only_new_data_and_restarts() {
         request.body(r#"{"value":1}"#).send(port).unwrap()
     };
     let first = once("first");
-    let lease = client.lease_grant(600).await.unwrap().id;
+    let lease = client.lease_grant(600, LeaseOptions::new()).await.unwrap().id;
     fill(async |_| put(&client).await).await;
     member.process().stderr.wait_for("or raise --quota-backend-bytes");
     member.kill();

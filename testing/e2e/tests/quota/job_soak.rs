@@ -6,7 +6,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::{Client, NackOptions};
+use quorate_client::{Batch, Client, NackOptions, TopicOptions};
 use quorate_harness::memory::Anonymous;
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::{Cluster, Member, wait_for};
@@ -61,7 +61,7 @@ async fn send(client: &Client, topic: &str, body_bytes: usize) -> usize {
 
     let batches = BURST_BYTES / BATCH_BYTES;
     for delay in [Duration::ZERO, SHORT].into_iter().cycle().take(batches) {
-        client.append_delayed(topic, batch.clone(), delay).await.unwrap();
+        client.append(topic, Batch::new(batch.clone()).delay(delay)).await.unwrap();
     }
     batches * batch.len()
 }
@@ -84,7 +84,7 @@ async fn work(client: &Client, topic: &str, mut remaining: usize) {
         ];
         for (failed, options) in returns {
             if !failed.is_empty() {
-                client.nack_with(topic, failed, options).await.unwrap();
+                client.nack(topic, failed, options).await.unwrap();
             }
         }
 
@@ -110,7 +110,7 @@ async fn a_few_survivors_do_not_keep_the_memory_of_finished_jobs() {
     for (burst, member) in (0..BURSTS).zip(members.iter().cycle()) {
         let client = member.client(WAIT_MAX);
         let topic = format!("t{burst}");
-        client.create_topic(&topic).await.unwrap();
+        client.create_topic(&topic, TopicOptions::new()).await.unwrap();
 
         let jobs = send(&client, &topic, body_bytes).await;
         work(&client, &topic, jobs).await;
@@ -120,7 +120,7 @@ async fn a_few_survivors_do_not_keep_the_memory_of_finished_jobs() {
         body_bytes += body_bytes / 4;
     }
 
-    for topic in members[0].client(WAIT_MAX).topics().await.unwrap() {
+    for topic in members[0].client(WAIT_MAX).list_topics().await.unwrap().topics {
         let has_survivors = 0 < topic.dead && 0 < topic.delayed && 0 < topic.in_flight;
         assert!(has_survivors && topic.length == 0, "{topic:?}");
     }

@@ -9,7 +9,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_client::{Client, Error, ErrorKind, Operation, PutOptions, RangeOptions, Txn};
+use quorate_client::{
+    Client, Error, ErrorKind, Operation, PutOptions, RangeOptions, TopicOptions, Txn,
+};
 use quorate_harness::memory::Anonymous;
 use quorate_harness::process::{Process, WAIT_MAX};
 use quorate_harness::quota::{RETAIN, delete_and_compact, is_no_space, wait_for_alarm};
@@ -135,7 +137,7 @@ async fn clear(member: &Member) {
 
 async fn prepare(member: &Member) {
     let client = member.client(WAIT_MAX);
-    client.create_topic("t").await.unwrap();
+    client.create_topic("t", TopicOptions::new()).await.unwrap();
     client.put("k", "", PutOptions::new()).await.unwrap();
 }
 

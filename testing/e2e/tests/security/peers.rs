@@ -6,7 +6,7 @@ use std::process::Command;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
-use quorate_client::PutOptions;
+use quorate_client::{MemberAddOptions, PutOptions};
 use quorate_harness::pki::changed;
 use quorate_harness::pki::{Pki, Port, flags};
 use quorate_harness::process::{Process, WAIT_MAX, quorate, run_command};
@@ -82,7 +82,13 @@ async fn put(member: &Member) {
 }
 
 async fn add_learner(at: &Member, url: &str) -> u64 {
-    at.client(WAIT_MAX).member_add(&[url.to_owned()], true).await.unwrap().member.unwrap().id
+    at.client(WAIT_MAX)
+        .member_add(&[url.to_owned()], MemberAddOptions::new().learner())
+        .await
+        .unwrap()
+        .member
+        .unwrap()
+        .id
 }
 
 /// Waits until the row of member `index` in the `/cluster` of `at` has `text` in a field.
@@ -298,7 +304,8 @@ async fn a_member_with_the_name_of_a_removed_one_is_elected_after_a_restart() {
     let urls = [third.peer_url()];
     third.stop();
     wait_for("the removal", async || client.member_remove(removed).await.ok()).await;
-    wait_for("the addition", async || client.member_add(&urls, false).await.ok()).await;
+    wait_for("the addition", async || client.member_add(&urls, MemberAddOptions::new()).await.ok())
+        .await;
     fs::remove_dir_all(&third.data_dir).unwrap();
     third.flags.push("--initial-cluster-state=existing".into());
     third.start();

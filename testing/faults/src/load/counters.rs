@@ -13,7 +13,9 @@ use anyhow::{Context, Result, bail, ensure};
 use futures_util::future::try_join_all;
 use quorate_client::message::ResponseHeader;
 use quorate_client::message::response_op::Response;
-use quorate_client::{Choice, Client, Condition, Error, Operation, Options, PutOptions, Txn};
+use quorate_client::{
+    Choice, Client, Condition, Error, IncrementOptions, Operation, Options, PutOptions, Txn,
+};
 use quorate_proto::etcdserverpb::request_op::Request;
 use quorate_proto::etcdserverpb::{RequestOp, TxnIncrement, TxnRequest};
 use quorate_proto::v1::TransactRequest;
@@ -198,7 +200,7 @@ struct Added {
 
 async fn add(client: &Client, key: String, by: i64) -> Result<Added, Error> {
     let ttl = if fastrand::bool() { TTL } else { 0 };
-    let response = client.increment_with_ttl(key, by, ttl).await?;
+    let response = client.increment(key, by, IncrementOptions::new().ttl(ttl)).await?;
     Ok(Added { header: response.header, sum: Some(response.value) })
 }
 
@@ -206,7 +208,9 @@ async fn add(client: &Client, key: String, by: i64) -> Result<Added, Error> {
 async fn add_in_txn(client: &Client, key: String, known: i64, by: i64) -> Result<Added, Error> {
     let receipt = Operation::put(RECEIPT, "", PutOptions::new().ttl(TTL));
     let txn = Txn::new().when([Condition::at_least(key.clone(), known)]);
-    let mut response = client.txn(txn.and_then([receipt, Operation::increment(key, by)])).await?;
+    let mut response = client
+        .txn(txn.and_then([receipt, Operation::increment(key, by, IncrementOptions::new())]))
+        .await?;
 
     let last = response.responses.pop().and_then(|operation| operation.response);
     let sum =

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use quorate_client::{Client, PutOptions, RangeOptions};
+use quorate_client::{Client, LeaseOptions, PutOptions, RangeOptions};
 use quorate_harness::wait_for;
 use quorate_node::internal::testing::Checkpoints;
 use quorate_proto::etcdserverpb::kv_client::KvClient;
@@ -91,7 +91,7 @@ async fn assert_small_requests_are_prompt(
     clients: &[Client],
     duration: Duration,
 ) {
-    let lease = assert_prompt("a grant", clients[0].lease_grant(5)).await.id;
+    let lease = assert_prompt("a grant", clients[0].lease_grant(5, LeaseOptions::new())).await.id;
 
     let end = Instant::now() + duration;
     for (member, client) in cluster.members.iter().zip(clients).cycle() {
@@ -232,7 +232,7 @@ async fn a_member_whose_checkpoint_hangs_delays_no_write_at_the_others() {
         checkpoints.hang_next();
 
         let healthy = cluster.members[(slow + 1) % 3].client(TIMEOUT);
-        let lease = healthy.lease_grant(5).await.unwrap().id;
+        let lease = healthy.lease_grant(5, LeaseOptions::new()).await.unwrap().id;
         let _holder = healthy.keep_alive(lease).await.unwrap();
 
         // The slow member passes its quota, and then the limit of its backlog.
@@ -240,8 +240,11 @@ async fn a_member_whose_checkpoint_hangs_delays_no_write_at_the_others() {
         for number in 0..10 * FLUSH_VALUES {
             // Until then, it serves its own clients, although the others have used up its margin.
             if number == 5 * FLUSH_VALUES {
-                assert_prompt("a grant", cluster.members[slow].client(TIMEOUT).lease_grant(5))
-                    .await;
+                assert_prompt(
+                    "a grant",
+                    cluster.members[slow].client(TIMEOUT).lease_grant(5, LeaseOptions::new()),
+                )
+                .await;
             }
             assert_prompt("a large put", healthy.put("large", large.clone(), PutOptions::new()))
                 .await;

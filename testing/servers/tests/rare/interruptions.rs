@@ -9,7 +9,8 @@ use std::{env, fs};
 use quorate_backup::data_dir::{WAL, files};
 use quorate_backup::{Backup, Consent, HashCheck, Restore, RestoreOptions};
 use quorate_client::{
-    CompactOptions, DeleteOptions, MemberListOptions, PutOptions, RangeOptions, SnapshotFormat,
+    CompactOptions, DeleteOptions, MemberAddOptions, MemberListOptions, PutOptions, RangeOptions,
+    SnapshotFormat,
 };
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::{print_line, wait_for};
@@ -179,7 +180,7 @@ async fn forcing_a_second_cluster_on_one_of_two_voters() {
     second.lose_disk().await;
     second.flags.push("--initial-cluster-state=existing".to_owned());
     let urls = second.config().node.urls;
-    first.client(WAIT_MAX).member_add(&urls, false).await.unwrap();
+    first.client(WAIT_MAX).member_add(&urls, MemberAddOptions::new()).await.unwrap();
     serve(second).await.unwrap();
 
     halt_all(&mut cluster).await;
@@ -253,7 +254,7 @@ async fn remove_and_add(cluster: &mut Cluster) {
 
     timeout(WAIT_MAX, removed.server().stopped()).await.unwrap();
     removed.halt().await;
-    client.member_add(&[URL.to_owned()], false).await.unwrap();
+    client.member_add(&[URL.to_owned()], MemberAddOptions::new()).await.unwrap();
 }
 
 fn backup_path(member: &Member) -> PathBuf {

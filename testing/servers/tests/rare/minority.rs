@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use quorate_backup::{Backup, HashCheck};
 use quorate_client::{
-    Client, Condition, DeleteOptions, Error, Operation, PutOptions, RangeOptions, SnapshotFormat,
-    Txn,
+    Client, Condition, DeleteOptions, Error, LeaseOptions, Operation, PutOptions, RangeOptions,
+    SnapshotFormat, TopicOptions, Txn,
 };
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::quota::{RETAIN, delete_and_compact, fill, put, wait_for_alarm};
@@ -111,7 +111,7 @@ async fn cure(cluster: &mut Cluster, sick: usize) {
 async fn start() -> Cluster {
     let cluster = Cluster::start_with(3, &["--snapshot-log-bytes=2000000"]).await;
     let client = cluster.client(0);
-    client.create_topic("jobs").await.unwrap();
+    client.create_topic("jobs", TopicOptions::new()).await.unwrap();
     for number in 0..VALUES {
         client.put(format!("k{number}"), value(number), PutOptions::new()).await.unwrap();
     }
@@ -124,13 +124,13 @@ async fn start() -> Cluster {
 
 /// Uses keys, topics and leases at one member, and returns its answers.
 async fn use_each_feature(client: &Client) -> Result<Vec<String>, Error> {
-    let lease = client.lease_grant_with_id(600, 600).await?.id;
+    let lease = client.lease_grant(600, LeaseOptions::new().id(600)).await?.id;
     let put = client.put("leased", "1", PutOptions::new().lease(lease)).await?;
     let leased_keys = client.lease_time_to_live(lease, true).await?.keys;
     client.lease_revoke(lease).await?;
 
     let sent = client.append("jobs", ["first", "second"]).await?;
-    let taken = client.take("jobs", 1).await?.remove(0);
+    let taken = client.pop("jobs", 1, Some(Duration::ZERO)).await?.remove(0);
 
     let current = client.get("k", RangeOptions::new().prefix().keys_only()).await?;
     let oldest = client.get("k0", RangeOptions::new().revision(2)).await?;

@@ -17,7 +17,7 @@ use std::collections::VecDeque;
 use std::mem;
 use std::time::Duration;
 
-use super::DELIVERIES_MAX;
+use super::deliveries::DELIVERIES_MAX;
 use super::job::Outcome;
 use crate::message::Message;
 

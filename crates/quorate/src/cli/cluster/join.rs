@@ -12,7 +12,8 @@ use std::time::Duration;
 
 use quorate_client::message::Member;
 use quorate_client::{
-    Client, Code, Endpoint, Error, ErrorKind, MemberListOptions, Options, Tls, TlsConfig,
+    Client, Code, Endpoint, Error, ErrorKind, MemberAddOptions, MemberListOptions, Options, Tls,
+    TlsConfig,
 };
 use quorate_net::{Url, is_tls_url};
 use quorate_server::{Password, ServerConfig};
@@ -254,8 +255,7 @@ impl Newcomer<'_> {
             return Ok(list.members);
         }
 
-        let is_learner = false;
-        let added = client.member_add(self.peer_urls, is_learner).await?;
+        let added = client.member_add(self.peer_urls, MemberAddOptions::new()).await?;
         tracing::info!("added this member to the cluster at {url}; it votes once it has caught up");
         Ok(added.members)
     }

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use quorate_client::message::{
     Member as ApiMember, MemberAddResponse, MemberListResponse, ResponseHeader,
 };
-use quorate_client::{Client, MemberListOptions};
+use quorate_client::{Client, MemberAddOptions, MemberListOptions};
 use quorate_net::is_tls_url;
 use serde::Serialize;
 
@@ -141,7 +141,9 @@ impl Member {
                 return session.print(&list);
             }
             Self::Add { name, peer_urls, learner } => {
-                let response = client.member_add_named(&name, &peer_urls, learner).await?;
+                let options = MemberAddOptions::new().name(&name);
+                let options = if learner { options.learner() } else { options };
+                let response = client.member_add(&peer_urls, options).await?;
                 warn_of_clear_text(&peer_urls, &response.members);
                 added(&name, response, style)
             }

@@ -8,7 +8,7 @@ use std::time::Duration;
 use clap::Args;
 use humantime::format_duration;
 use quorate_client::message::Member;
-use quorate_client::{Error, ErrorKind, LeaderMove, LeaderMoved, MemberListOptions};
+use quorate_client::{Error, ErrorKind, LeaderMoved, MemberListOptions, MoveLeaderOptions};
 use quorate_config::duration;
 
 use super::lookup::{find, name};
@@ -76,8 +76,8 @@ impl MoveLeader {
             return Ok(vec!["There is no other voter: nothing to do".to_owned()]);
         }
 
-        let request = LeaderMove { from, to, suspension: self.suspend_priorities };
-        let moved = match session.client.move_leader_through(&contact.endpoint, request).await {
+        let request = Transfer { from, to, suspension: self.suspend_priorities };
+        let moved = match session.client.move_leader(&contact.endpoint, request.options()).await {
             Err(error) if needs_the_leader(&error, request) => {
                 move_at_leader(session, &members, request).await?
             }
@@ -85,6 +85,21 @@ impl MoveLeader {
         };
 
         Ok(describe_move(&members, from, moved))
+    }
+}
+
+/// One request for a transfer.
+#[derive(Clone, Copy)]
+struct Transfer {
+    from: u64,
+    /// With `None`, the leader chooses its successor.
+    to: Option<u64>,
+    suspension: Option<Duration>,
+}
+
+impl Transfer {
+    fn options(self) -> MoveLeaderOptions {
+        MoveLeaderOptions::new().leader(self.from).target(self.to).suspension(self.suspension)
     }
 }
 
@@ -110,7 +125,7 @@ fn find_contact(statuses: &Statuses) -> Result<&State, Failure> {
 }
 
 /// Returns whether the server may be one that neither forwards a request nor chooses its target.
-fn needs_the_leader(error: &Error, request: LeaderMove) -> bool {
+fn needs_the_leader(error: &Error, request: Transfer) -> bool {
     let kind = error.kind();
     kind == Some(ErrorKind::NotLeader)
         || (kind == Some(ErrorKind::InvalidTransferee) && request.to.is_none())
@@ -120,7 +135,7 @@ fn needs_the_leader(error: &Error, request: LeaderMove) -> bool {
 async fn move_at_leader(
     session: &Session,
     members: &[Member],
-    request: LeaderMove,
+    request: Transfer,
 ) -> Result<LeaderMoved, Failure> {
     let advertised = members.iter().flat_map(|member| &member.client_ur_ls);
     let mut endpoints: Vec<_> = session.client.endpoints().cloned().collect();
@@ -138,8 +153,8 @@ async fn move_at_leader(
         return Err(Failure::new("this client reaches no other voter; name the next leader"));
     };
 
-    let request = LeaderMove { to: Some(to), ..request };
-    Ok(session.client.move_leader_through(&leader.endpoint, request).await?)
+    let request = Transfer { to: Some(to), ..request };
+    Ok(session.client.move_leader(&leader.endpoint, request.options()).await?)
 }
 
 fn describe_move(members: &[Member], from: u64, moved: LeaderMoved) -> Vec<String> {

@@ -7,9 +7,10 @@ use std::ffi::OsString;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::future::join_all;
-use quorate_client::message::{
-    Load, Member, PrefixUsage, QuotaUsage, SlowWatcher, TopResponse, TopicUsage, UsageResponse,
+use quorate_client::internal::{
+    Load, PrefixUsage, QuotaUsage, SlowWatcher, TopResponse, TopicUsage, UsageResponse,
 };
+use quorate_client::message::Member;
 use quorate_client::{Client, MemberListOptions};
 use quorate_server::report::size;
 use serde::Serialize;

@@ -3,7 +3,7 @@
 use clap::{Args, Subcommand};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use quorate_client::message::{LeaseGrantResponse, LeaseStatus, LeaseTimeToLiveResponse};
-use quorate_client::{Error, Loss};
+use quorate_client::{Error, LeaseOptions, Loss};
 
 use crate::cli::argument::{parse_lease_id, parse_ttl};
 use crate::cli::failure::Failure;
@@ -76,7 +76,8 @@ impl Lease {
 
         match self {
             Self::Grant { ttl } => {
-                let LeaseGrantResponse { id, ttl, .. } = client.lease_grant(ttl).await?;
+                let LeaseGrantResponse { id, ttl, .. } =
+                    client.lease_grant(ttl, LeaseOptions::new()).await?;
                 let change = format!("granted with TTL({ttl}s)");
                 session.print(&change_outcome(id, &change, style).field("TTL", ttl))
             }

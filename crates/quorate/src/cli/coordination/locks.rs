@@ -3,7 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
-use quorate_client::message::{Claim, LockStatus, LocksResponse};
+use quorate_client::internal::{Claim, LockStatus, LocksResponse};
 use serde::Serialize;
 
 use crate::cli::argument;

@@ -3,6 +3,7 @@
 use std::ffi::OsString;
 
 use clap::Args;
+use quorate_client::IncrementOptions;
 use quorate_client::message::IncrementResponse;
 use serde::Serialize;
 
@@ -46,7 +47,8 @@ impl Increment {
         }
 
         let ttl = self.ttl.unwrap_or(0);
-        let response = session.client.increment_with_ttl(key, self.by, ttl).await?;
+        let options = IncrementOptions::new().ttl(ttl);
+        let response = session.client.increment(key, self.by, options).await?;
         session.print(&response)
     }
 }

@@ -1,10 +1,13 @@
 //! `repl`: runs lines of the same command language as `POST /executeCommand`.
 
 use std::io::{self, IsTerminal};
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use quorate_client::{Client, Code, DeleteOptions, Error, PutOptions, RangeOptions};
+use quorate_client::{
+    Client, Code, DeleteOptions, Error, IncrementOptions, PutOptions, RangeOptions, TopicOptions,
+};
 use quorate_command::{Command, Outcome, Target, Verb, execute};
 use rustyline::completion::Completer;
 use rustyline::error::ReadlineError;
@@ -161,7 +164,7 @@ impl Names {
             None | Some(Verb::Help) => Ok(verb_names(prefix)),
             Some(Verb::Set | Verb::Get | Verb::Del | Verb::Incr) => self.find_keys(prefix).await,
             Some(Verb::Create | Verb::Append | Verb::Pop) => {
-                let topics = self.client.topics().await?;
+                let topics = self.client.list_topics().await?.topics;
                 Ok(topics.into_iter().map(|topic| topic.name).collect())
             }
         }
@@ -276,11 +279,11 @@ impl Target for Session {
     }
 
     async fn increment(&self, key: &str, by: i64) -> Result<i64, Failure> {
-        Ok(self.client.increment(key.to_owned(), by).await?.value)
+        Ok(self.client.increment(key.to_owned(), by, IncrementOptions::new()).await?.value)
     }
 
     async fn create(&self, topic: &str) -> Result<bool, Failure> {
-        let result = self.client.create_topic(topic).await;
+        let result = self.client.create_topic(topic, TopicOptions::new()).await;
         Ok(unless(Code::AlreadyExists, result)?.is_some())
     }
 
@@ -290,7 +293,7 @@ impl Target for Session {
     }
 
     async fn pop(&self, topic: &str) -> Result<Option<Bytes>, Failure> {
-        let result = self.client.take(topic, 1).await;
+        let result = self.client.pop(topic, 1, Some(Duration::ZERO)).await;
         let Some(messages) = unless(Code::NotFound, result)? else { return Ok(None) };
         Ok(messages.into_iter().next().map(|message| message.body))
     }

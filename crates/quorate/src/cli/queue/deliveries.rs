@@ -126,7 +126,7 @@ impl Nack {
                 .delay(self.delay.unwrap_or_default())
                 .error(self.error.unwrap_or_default());
             let options = if self.permanent { options.permanent() } else { options };
-            session.client.nack_with(topic, deliveries.clone(), options).await?
+            session.client.nack(topic, deliveries.clone(), options).await?
         };
         self.selection.report(session, &unknown)
     }

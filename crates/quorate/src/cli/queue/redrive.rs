@@ -2,8 +2,8 @@
 
 use clap::Args;
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_client::Client;
 use quorate_client::message::RedriveResponse;
+use quorate_client::{Client, RedriveOptions};
 
 use super::ids::Ids;
 use super::{MESSAGES_MAX, count_outcome};
@@ -41,7 +41,7 @@ pub(crate) struct Redrive {
 impl Redrive {
     pub(super) async fn run(self, session: &Session) -> Result<(), Failure> {
         let RedriveResponse { moved, remaining, .. } = match self.ids.read()? {
-            Some(ids) => session.client.redrive_ids(self.topic, ids).await?,
+            Some(ids) => session.client.redrive(self.topic, RedriveOptions::all().ids(ids)).await?,
             None => self.redrive_in_batches(&session.client).await?,
         };
 
@@ -51,7 +51,8 @@ impl Redrive {
     /// Redrives in the order of the ids, but no more messages than were dead at the start.
     async fn redrive_in_batches(&self, client: &Client) -> Result<RedriveResponse, Failure> {
         let max = self.max.unwrap_or(u64::MAX);
-        let mut sum = client.redrive(&self.topic, 0, batch_size(max)).await?;
+        let first = RedriveOptions::all().max(batch_size(max));
+        let mut sum = client.redrive(&self.topic, first).await?;
 
         let total = max.min(sum.moved + sum.remaining);
         let bar = progress(total);
@@ -59,7 +60,8 @@ impl Redrive {
             bar.set_position(sum.moved);
 
             let size = batch_size(total - sum.moved);
-            let batch = client.redrive(&self.topic, sum.last_id, size).await.map_err(|cause| {
+            let next = RedriveOptions::all().after(sum.last_id).max(size);
+            let batch = client.redrive(&self.topic, next).await.map_err(|cause| {
                 Failure::new(format!(
                     "the command stopped after {}: {cause}",
                     quantity::messages(sum.moved)

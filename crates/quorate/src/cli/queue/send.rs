@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
+use quorate_client::Batch;
 use quorate_config::duration;
 use quorate_server::MESSAGE_BYTES_MAX;
 
@@ -72,7 +73,8 @@ impl Send {
 
         // The messages of one append have consecutive ids, so the server returns only the first.
         let count = messages.len();
-        let first_id = session.client.append_delayed(self.topic, messages, delay).await?;
+        let batch = Batch::new(messages).delay(delay);
+        let first_id = session.client.append(self.topic, batch).await?;
         let ids: Vec<u64> = (first_id..).take(count).collect();
 
         let lines: Vec<String> = ids.iter().map(u64::to_string).collect();

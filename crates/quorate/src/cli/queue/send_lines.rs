@@ -10,7 +10,7 @@ use std::{io, thread};
 
 use bytes::Bytes;
 use indicatif::{ProgressBar, ProgressStyle};
-use quorate_client::{Client, Error, ErrorKind};
+use quorate_client::{Batch, Client, Error, ErrorKind};
 use quorate_server::MESSAGE_BYTES_MAX;
 use rustix::process::Signal;
 use tokio::sync::mpsc;
@@ -209,7 +209,7 @@ impl Sender<'_> {
         let messages = self.pending.iter().take(length).map(|line| line.message.clone());
         let last_line = self.pending[length - 1].number;
 
-        match self.client.append_delayed(self.topic, Vec::from_iter(messages), self.delay).await {
+        match self.client.append(self.topic, Batch::new(messages).delay(self.delay)).await {
             Ok(_) => {}
             Err(error) if error.is_outcome_unknown() => return Err(self.unsure(error, last_line)),
             Err(error) if length > 1 && (exceeds_limit(&error) || lacks_space(&error)) => {

@@ -85,7 +85,7 @@ impl Create {
         let options = self.limits.into_options();
         let outcome = Outcome::new(None, ["OK".into()]);
 
-        match session.client.create_topic_with(self.topic, options).await {
+        match session.client.create_topic(self.topic, options).await {
             Ok(created) => session.print(&outcome.field("created", created)),
             Err(error) if self.if_missing && error.kind() == Some(ErrorKind::TopicExists) => {
                 session.print(&outcome.field("existed", true))

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use clap::Args;
+use quorate_client::PeekOptions;
 use quorate_client::message::Message;
 use quorate_config::duration;
 
@@ -192,12 +193,13 @@ impl Peek {
             ));
         }
 
-        let messages = if all {
-            session.client.list_messages(&topic, after.unwrap_or(0), output.max).await?
+        let page = PeekOptions::new().after(after.unwrap_or(0)).max(output.max);
+        let options = if all {
+            page.all_states()
         } else {
-            let state = state.unwrap_or(State::Waiting).into();
-            session.client.peek_state(&topic, state, after.unwrap_or(0), output.max).await?
+            page.state(state.unwrap_or(State::Waiting).into())
         };
+        let messages = session.client.peek(&topic, options).await?;
 
         if messages.is_empty() {
             let hint = match after {
@@ -286,7 +288,7 @@ impl Output {
 async fn find(session: &Session, topic: &str, ids: &[u64]) -> Result<Vec<Message>, Failure> {
     let mut messages = Vec::new();
     for id in ids {
-        messages.extend(session.client.peek_id(topic, *id).await?);
+        messages.extend(session.client.peek(topic, PeekOptions::new().id(*id)).await?);
     }
 
     if messages.is_empty() {

@@ -73,7 +73,7 @@ impl Delete {
 
     async fn question(&self, session: &Session) -> Result<String, Failure> {
         let name = &self.topic;
-        let topics = session.client.topics().await?;
+        let topics = session.client.list_topics().await?.topics;
 
         // The list may omit a topic that the user cannot read.
         let Some(topic) = topics.iter().find(|topic| topic.name == *name) else {

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use quorate_client::{
-    Client, DeleteOptions, Election, Error, ErrorKind, Lock, Loss, PutOptions, RangeOptions, Txn,
-    WatchOptions,
+    Client, DeleteOptions, Election, Error, ErrorKind, LeaseOptions, Lock, Loss, PutOptions,
+    RangeOptions, Txn, WatchOptions,
 };
 use quorate_harness::clients::metrics::Page;
 use quorate_harness::{in_time, wait_for};
 use quorate_servers::Cluster;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// Waits until `count` clients hold or await the lock `l`.
 async fn wait_for_claims(client: &Client, count: i64) {
@@ -28,7 +28,7 @@ async fn a_lock_is_exclusive_fenced_and_safe_to_cancel() {
     let first = lock.try_acquire().await.unwrap().unwrap();
     assert_eq!(first.key(), &format!("l/{:x}", first.lease().id()));
     assert!(lock.try_acquire().await.unwrap().is_none());
-    assert!(lock.acquire_within(Duration::from_millis(10)).await.unwrap().is_none());
+    assert!(lock.acquire_until(sleep(Duration::from_millis(10))).await.unwrap().is_none());
 
     let contend = |lock: Lock| tokio::spawn(async move { lock.acquire().await });
     let cancelled = contend(lock.clone());
@@ -129,7 +129,7 @@ async fn a_holder_and_an_observer_notice_that_the_data_was_replaced() {
 async fn a_registration_is_no_leader() {
     let cluster = Cluster::start(1).await;
     let client = &cluster.client(0);
-    let lease = client.lease_grant(3600).await.unwrap().id;
+    let lease = client.lease_grant(3600, LeaseOptions::new()).await.unwrap().id;
     client.put("web/host-1", "address", PutOptions::new().lease(lease)).await.unwrap();
 
     let election = Election::new(client, "web");

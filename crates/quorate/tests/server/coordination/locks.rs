@@ -1,6 +1,6 @@
 //! Locks at the server, without a client library's retries.
 
-use quorate_client::WatchOptions;
+use quorate_client::{LeaseOptions, WatchOptions};
 use quorate_harness::in_time;
 use quorate_harness::process::WAIT_MAX;
 use quorate_proto::v3lockpb::lock_client::LockClient;
@@ -26,7 +26,7 @@ async fn a_cancelled_lock_call_deletes_its_key_unless_a_retry_uses_it() {
     let member = &cluster.members[0];
     let client = member.client(WAIT_MAX);
     for id in 1..=3 {
-        client.lease_grant_with_id(id, 600).await.unwrap();
+        client.lease_grant(600, LeaseOptions::new().id(id)).await.unwrap();
     }
     lock(member.channel(), 1).await.unwrap();
 
@@ -57,7 +57,7 @@ async fn waiting_lock_calls_leave_a_stream_for_the_release() {
     let channel = member.channel();
     let client = member.client(WAIT_MAX);
     for id in 1..=2 {
-        client.lease_grant_with_id(id, 600).await.unwrap();
+        client.lease_grant(600, LeaseOptions::new().id(id)).await.unwrap();
     }
     lock(channel.clone(), 1).await.unwrap();
 
@@ -76,7 +76,7 @@ async fn waiters_at_several_members_get_the_lock_in_order_although_some_leave() 
     let cluster = Cluster::start(3).await;
     let client = cluster.members[0].client(WAIT_MAX);
     for id in 1..=WAITERS {
-        client.lease_grant_with_id(id, 600).await.unwrap();
+        client.lease_grant(600, LeaseOptions::new().id(id)).await.unwrap();
     }
 
     let mut watch = client.watch("l/", WatchOptions::new().prefix()).await.unwrap();

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use futures_util::future::{join_all, try_join_all};
 use futures_util::stream::{FuturesUnordered, StreamExt};
-use quorate_client::{DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
+use quorate_client::{DeleteOptions, LeaseOptions, Operation, PutOptions, RangeOptions, Txn};
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::quota::{NO_SPACE, is_no_space};
 use quorate_harness::wait_for;
@@ -190,7 +190,7 @@ async fn one_connection_cannot_fill_the_quota_with_leases() {
     // Another connection receives half of the rest. Its requests have a session.
     let client = member.client(WAIT_MAX);
     let mut count = 0;
-    while !is_no_space(&client.lease_grant(600).await) {
+    while !is_no_space(&client.lease_grant(600, LeaseOptions::new()).await) {
         count += 1;
         assert!(LEASE_BYTES * count < QUOTA * 30 / 100);
     }
@@ -200,7 +200,8 @@ async fn one_connection_cannot_fill_the_quota_with_leases() {
     let client = member.client(WAIT_MAX);
     for key in 0.. {
         let leased = async {
-            let options = PutOptions::new().lease(client.lease_grant(600).await?.id);
+            let options =
+                PutOptions::new().lease(client.lease_grant(600, LeaseOptions::new()).await?.id);
             client.put(format!("k{key}"), vec![7; 500], options).await
         };
         if is_no_space(&leased.await) {
@@ -236,7 +237,7 @@ async fn members_with_different_limits_refuse_differently_and_stay_equal() {
 
     let load = cluster.members.iter().zip(&clients).map(async |(member, client)| {
         copy(member, 2).await.unwrap();
-        let lease = client.lease_grant(600).await?.id;
+        let lease = client.lease_grant(600, LeaseOptions::new()).await?.id;
         try_join_all((0..5).map(|_| client.txn(costly_txn()))).await?;
         client.put(format!("l{lease}"), "", PutOptions::new().lease(lease)).await?;
         client.lease_revoke(lease).await

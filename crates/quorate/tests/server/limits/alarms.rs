@@ -3,7 +3,9 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_client::{Client, DeleteOptions, Operation, PutOptions, RangeOptions, Txn};
+use quorate_client::{
+    Client, DeleteOptions, LeaseOptions, Operation, PutOptions, RangeOptions, TopicOptions, Txn,
+};
 use quorate_harness::clients::http::Request;
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::quota::{RETAIN, delete_and_compact, fill, is_no_space, put, wait_for_alarm};
@@ -40,12 +42,15 @@ async fn each_kind_of_growth_raises_the_alarm_and_its_removal_clears_it() {
     delete_and_compact(&client).await;
     cleared().await;
 
-    for lease in fill(async |_| client.lease_grant(600).await).await {
+    for lease in fill(async |_| client.lease_grant(600, LeaseOptions::new()).await).await {
         client.lease_revoke(lease.id).await.unwrap();
     }
     cleared().await;
 
-    for n in 1..fill(async |n| client.create_topic(format!("t{n}")).await).await.len() {
+    for n in 1..fill(async |n| client.create_topic(format!("t{n}"), TopicOptions::new()).await)
+        .await
+        .len()
+    {
         client.delete_topic(format!("t{n}")).await.unwrap();
     }
     cleared().await;
@@ -130,7 +135,7 @@ async fn saved_replies_are_trimmed_and_sustain_no_alarm() {
     };
 
     let client = member.client(WAIT_MAX);
-    client.create_topic("t").await.unwrap();
+    client.create_topic("t", TopicOptions::new()).await.unwrap();
     for key in 0..18 {
         client.append("t", [vec![b'm'; 1_000_000]]).await.unwrap();
         assert_eq!(take(key).await, 200);

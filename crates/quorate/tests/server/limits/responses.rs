@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use h2::Reason;
-use quorate_client::{CompactOptions, PutOptions};
+use quorate_client::{CompactOptions, PutOptions, TopicOptions};
 use quorate_harness::clients::http::Request;
 use quorate_harness::clients::rest::{call, connect, read};
 use quorate_harness::process::WAIT_MAX;
@@ -93,7 +93,7 @@ async fn a_small_take_does_not_wait_behind_unread_responses() {
     let worker = member.client(WAIT_MAX);
     let put = async |key| worker.put(format!("k{key}"), "", PutOptions::new()).await.unwrap();
     join_all((0..3000).map(put)).await;
-    worker.create_topic("small").await.unwrap();
+    worker.create_topic("small", TopicOptions::new()).await.unwrap();
     worker.append("small", ["m"]).await.unwrap();
 
     // These responses exceed the budget, so some of the calls wait for memory.

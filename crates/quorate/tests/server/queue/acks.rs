@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_client::TopicOptions;
 use quorate_harness::clients::http::{Answer, Request};
 use quorate_harness::process::WAIT_MAX;
 use quorate_servers::{Cluster, Member};
@@ -14,7 +15,7 @@ use super::waits::ARRIVAL;
 async fn a_message_survives_its_consumer_and_the_leader() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client(0);
-    client.create_topic("t").await.unwrap();
+    client.create_topic("t", TopicOptions::new()).await.unwrap();
     client.append("t", ["job"]).await.unwrap();
     let leader = cluster.leader().await;
 
@@ -34,7 +35,7 @@ async fn a_message_survives_its_consumer_and_the_leader() {
     assert_eq!(bodies(&second), ["job"]);
     assert_eq!((second[0].id, second[0].delivery_count), (1, 2));
     assert_eq!(client.release("t", [1]).await.unwrap(), [1], "the first delivery is superseded");
-    assert_eq!(client.topics().await.unwrap()[0].in_flight, 1);
+    assert_eq!(client.list_topics().await.unwrap().topics[0].in_flight, 1);
 
     cluster.members[leader].start().await;
     cluster.members[leader].wait_until_ready().await;
@@ -43,7 +44,7 @@ async fn a_message_survives_its_consumer_and_the_leader() {
     let (expired, ()) =
         tokio::join!(consumer.ack("t", [second[0].delivery]), cluster.members[leader].stop());
     assert!(expired.unwrap().is_empty());
-    let topic = client.topics().await.unwrap().remove(0);
+    let topic = client.list_topics().await.unwrap().topics.remove(0);
     assert_eq!((topic.length, topic.in_flight), (0, 0));
 }
 
@@ -52,7 +53,7 @@ async fn deliveries_over_http_survive_a_restart() {
     let mut cluster = Cluster::start(1).await;
     let client = cluster.client(0);
     let member = &cluster.members[0];
-    client.create_topic("t").await.unwrap();
+    client.create_topic("t", TopicOptions::new()).await.unwrap();
     client.append("t", ["10", "20"]).await.unwrap();
 
     let answer = send(member, Request::new("GET", "/message/t?ack_within=30"), "typo").await;
@@ -82,7 +83,7 @@ async fn deliveries_over_http_survive_a_restart() {
     cluster.start_all().await;
     let member = &cluster.members[0];
     assert_eq!(take(member, "86400000", "first").await.parts(), (200, first));
-    let again = client.take_wait("t", 9, Some(WAIT_MAX)).await.unwrap();
+    let again = client.pop("t", 9, Some(WAIT_MAX)).await.unwrap();
     assert_eq!(bodies(&again), ["20"]);
 
     // A retry receives the saved reply, but a new request finds no delivery.

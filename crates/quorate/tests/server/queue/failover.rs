@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use quorate_client::Client;
 use quorate_client::message::Message;
+use quorate_client::{Client, TopicOptions};
 use quorate_harness::in_time;
 use quorate_servers::Cluster;
 use tokio::sync::watch;
@@ -20,7 +20,7 @@ const MESSAGES: usize = CLIENTS * MESSAGES_PER_PRODUCER;
 async fn leaders_fail_and_each_message_is_taken_once_and_in_order() {
     let mut cluster = Cluster::start(3).await;
     let clients = Vec::from_iter((0..CLIENTS).map(|number| cluster.client(number % 3)));
-    clients[0].create_topic("t").await.unwrap();
+    clients[0].create_topic("t", TopicOptions::new()).await.unwrap();
 
     let (count, progress) = watch::channel(0);
     let producers = join_all((0..CLIENTS).map(|number| produce(&clients[number], number)));
@@ -56,7 +56,7 @@ async fn produce(client: &Client, producer: usize) {
 async fn consume(client: &Client, count: &watch::Sender<usize>) -> Vec<Message> {
     let mut taken = Vec::new();
     while *count.borrow() < MESSAGES {
-        let messages = client.take_wait("t", 3, Some(Duration::from_millis(500))).await.unwrap();
+        let messages = client.pop("t", 3, Some(Duration::from_millis(500))).await.unwrap();
         count.send_modify(|count| *count += messages.len());
         taken.extend(messages);
     }

@@ -7,7 +7,7 @@ use std::time::Duration;
 use parking_lot::Mutex;
 use quorate_client::message::{DeadReason, MessageState};
 use quorate_client::{
-    Client, Job, JobError, Options, PermanentFailure, Tally, TopicOptions, Worker,
+    Client, Job, JobError, Options, PeekOptions, PermanentFailure, Tally, TopicOptions, Worker,
 };
 use quorate_harness::{in_time, wait_for};
 use quorate_servers::{Cluster, logs};
@@ -163,7 +163,8 @@ async fn a_late_answer_starts_only_the_jobs_that_the_worker_still_has() {
     let started = &Mutex::new(Vec::new());
     let finished = &Notify::new();
     let handler = |job: Job| async move {
-        let state = job.client().peek_id("t", job.message().id).await?.map(|found| found.state());
+        let found = job.client().peek("t", PeekOptions::new().id(job.message().id)).await?;
+        let state = found.first().map(|found| found.state());
         started.lock().push((job.message().id, state));
         finished.notify_one();
         Ok::<(), JobError>(())
@@ -206,7 +207,7 @@ async fn an_extension_leaves_a_silent_member_before_the_job_expires() {
         };
         let take_over = async {
             started.notified().await;
-            cluster.client(leader).take_wait("t", 1, Some(OUTAGE)).await.unwrap()
+            cluster.client(leader).pop("t", 1, Some(OUTAGE)).await.unwrap()
         };
 
         let worker = Worker::new(&client, "t").ack_within(2 * SECOND);

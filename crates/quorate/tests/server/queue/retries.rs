@@ -1,5 +1,8 @@
 //! A retried request returns the same messages, even after members have restarted.
 
+use std::time::Duration;
+
+use quorate_client::TopicOptions;
 use quorate_harness::in_time;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{Message, TakeRequest, TakeResponse, TakeWaitRequest};
@@ -39,7 +42,7 @@ async fn a_retried_take_returns_the_same_message_after_a_full_restart() {
     let leader = cluster.leader().await;
     let other = (leader + 1) % 3;
     let client = cluster.client(leader);
-    client.create_topic("t").await.unwrap();
+    client.create_topic("t", TopicOptions::new()).await.unwrap();
     client.append("t", ["one", "two"]).await.unwrap();
 
     let first = take(&cluster.members[leader], FIRST).await;
@@ -71,7 +74,7 @@ async fn a_retried_take_returns_the_same_message_after_a_full_restart() {
         ask(&cluster, index).await;
     }
 
-    let left = cluster.client(0).take("t", 9).await.unwrap();
+    let left = cluster.client(0).pop("t", 9, Some(Duration::ZERO)).await.unwrap();
     assert_eq!(bodies(&left), ["three"]);
 }
 
@@ -80,7 +83,7 @@ async fn a_retry_of_an_expired_wait_consumes_nothing() {
     let cluster = Cluster::start(1).await;
     let member = &cluster.members[0];
     let client = cluster.client(0);
-    client.create_topic("t").await.unwrap();
+    client.create_topic("t", TopicOptions::new()).await.unwrap();
     assert_eq!(take_wait(member, 50, FIRST).await.unwrap(), []);
     client.append("t", ["m"]).await.unwrap();
 

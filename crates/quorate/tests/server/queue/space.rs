@@ -1,6 +1,6 @@
 //! Full topics, and consumers in a full cluster.
 
-use quorate_client::PutOptions;
+use quorate_client::{LeaseOptions, PutOptions};
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::quota::{RETAIN, fill, put};
 use quorate_proto::ErrorKind;
@@ -46,7 +46,7 @@ async fn a_backlog_fails_only_the_producers_of_its_topic() {
 
     let client = member.client(WAIT_MAX);
     client.put("k", vec![0; 40_000], PutOptions::new()).await.unwrap();
-    client.lease_grant(600).await.unwrap();
+    client.lease_grant(600, LeaseOptions::new()).await.unwrap();
 
     // Producers resume once the consumers have caught up.
     for _ in 0..list.topics[0].length {

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use quorate_client::Error;
+use quorate_client::{Error, TopicOptions};
 use quorate_harness::in_time;
 use quorate_proto::v1::queue_client::QueueClient;
 use quorate_proto::v1::{AppendRequest, TakeWaitRequest, TopicSettings};
@@ -23,9 +23,9 @@ type Waiter = JoinHandle<Result<Vec<String>, Error>>;
 /// Starts a consumer that waits for a message at a member.
 fn wait(cluster: &Cluster, member: usize, wait: Duration) -> Waiter {
     let client = cluster.client(member);
-    tokio::spawn(async move {
-        client.take_wait("t", 1, Some(wait)).await.map(|messages| bodies(&messages))
-    })
+    tokio::spawn(
+        async move { client.pop("t", 1, Some(wait)).await.map(|messages| bodies(&messages)) },
+    )
 }
 
 async fn ended(waiter: Waiter) -> Result<Vec<String>, Error> {
@@ -36,7 +36,7 @@ async fn ended(waiter: Waiter) -> Result<Vec<String>, Error> {
 async fn each_message_wakes_one_waiter_on_any_member() {
     let cluster = Cluster::start(3).await;
     let client = cluster.client(0);
-    client.create_topic("t").await.unwrap();
+    client.create_topic("t", TopicOptions::new()).await.unwrap();
     let waiters: Vec<_> =
         (0..9).map(|index| wait(&cluster, index % 3, Duration::from_secs(600))).collect();
     sleep(ARRIVAL).await;
@@ -64,7 +64,7 @@ async fn waiters_leave_a_stream_for_the_append_on_their_connection() {
     const STREAMS: usize = 1_000;
     let mut cluster = Cluster::new(1).with_memory_limit(128 << 20);
     cluster.start_all().await;
-    cluster.client(0).create_topic("t").await.unwrap();
+    cluster.client(0).create_topic("t", TopicOptions::new()).await.unwrap();
 
     let mut queue = QueueClient::new(cluster.members[0].channel());
     let mut waiters = JoinSet::new();
@@ -87,7 +87,7 @@ async fn waiters_leave_a_stream_for_the_append_on_their_connection() {
 async fn a_wait_handles_timeout_topic_deletion_and_member_loss() {
     let mut cluster = Cluster::start(3).await;
     let client = cluster.client(0);
-    client.create_topic("t").await.unwrap();
+    client.create_topic("t", TopicOptions::new()).await.unwrap();
 
     let begun = Instant::now();
     let short = wait(&cluster, 0, Duration::from_millis(100));
@@ -101,7 +101,7 @@ async fn a_wait_handles_timeout_topic_deletion_and_member_loss() {
     assert_eq!(error.message(), Some("quorate: topic not found; create it first"));
 
     // If its member dies, the consumer resumes waiting at another.
-    cluster.client(0).create_topic("t").await.unwrap();
+    cluster.client(0).create_topic("t", TopicOptions::new()).await.unwrap();
     let waiter = wait(&cluster, 2, Duration::from_secs(600));
     sleep(ARRIVAL).await;
     cluster.members[2].stop().await;

@@ -9,8 +9,9 @@ use futures_util::FutureExt;
 use parking_lot::Mutex;
 use quorate_client::message::{DeadReason, Message, MessageState};
 use quorate_client::{
-    Client, Condition, ErrorKind, Job, JobError, NackOptions, Operation, PermanentFailure,
-    PurgeOptions, PutOptions, QueueTxn, RangeOptions, Tally, TopicOptions, Txn, Worker,
+    Batch, Client, Condition, ErrorKind, Job, JobError, NackOptions, Operation, PeekOptions,
+    PermanentFailure, PurgeOptions, PutOptions, QueueTxn, RangeOptions, RedriveOptions, Tally,
+    TopicOptions, Txn, Worker,
 };
 use quorate_harness::process::WAIT_MAX;
 use quorate_harness::{in_time, wait_for};
@@ -27,7 +28,7 @@ pub(super) const HOUR: Duration = Duration::from_hours(1);
 /// Creates the topic `t` with these messages, and returns a client.
 pub(super) async fn fill(cluster: &Cluster, messages: &[&'static str]) -> Client {
     let client = cluster.client(0);
-    client.create_topic("t").await.unwrap();
+    client.create_topic("t", TopicOptions::new()).await.unwrap();
     if !messages.is_empty() {
         client.append("t", messages.to_vec()).await.unwrap();
     }
@@ -36,11 +37,11 @@ pub(super) async fn fill(cluster: &Cluster, messages: &[&'static str]) -> Client
 
 /// Returns the messages of `t` in all states.
 pub(super) async fn remaining(client: &Client) -> Vec<String> {
-    bodies(&client.list_messages("t", 0, 100).await.unwrap())
+    bodies(&client.peek("t", PeekOptions::new().all_states().max(100)).await.unwrap())
 }
 
 pub(super) async fn dead(client: &Client) -> Vec<Message> {
-    client.peek_state("t", MessageState::Dead, 0, 100).await.unwrap()
+    client.peek("t", PeekOptions::new().state(MessageState::Dead).max(100)).await.unwrap()
 }
 
 pub(super) async fn succeed(_: Job) -> Result<(), JobError> {
@@ -51,17 +52,17 @@ pub(super) async fn succeed(_: Job) -> Result<(), JobError> {
 async fn each_operation_moves_a_message_to_its_state() {
     let cluster = Cluster::start(1).await;
     let client = fill(&cluster, &["a", "b", "c"]).await;
-    assert_eq!(client.append_delayed("t", ["d"], HOUR).await, Ok(4));
+    assert_eq!(client.append("t", Batch::new(["d"]).delay(HOUR)).await, Ok(4));
 
     let taken = client.take_with_ack("t", 3, SECOND, None).await.unwrap();
     let [first, second, third] = [0, 1, 2].map(|index| taken[index].delivery);
     assert_eq!(client.extend("t", [first, 999], HOUR).await.unwrap(), [999]);
-    assert!(client.nack("t", [second], HOUR).await.unwrap().is_empty());
+    assert!(client.nack("t", [second], NackOptions::new().delay(HOUR)).await.unwrap().is_empty());
     assert!(client.release("t", [third]).await.unwrap().is_empty());
 
     // The original time for the acknowledgement no longer applies.
     sleep(3 * SECOND).await;
-    let listed = client.list_messages("t", 0, 9).await.unwrap();
+    let listed = client.peek("t", PeekOptions::new().all_states().max(9)).await.unwrap();
     let states: Vec<_> =
         listed.iter().map(|message| (message.state(), message.delivery_count)).collect();
     let expected = [
@@ -71,14 +72,17 @@ async fn each_operation_moves_a_message_to_its_state() {
         (MessageState::Delayed, 0),
     ];
     assert_eq!(states, expected);
-    assert_eq!(bodies(&client.list_messages("t", 3, 9).await.unwrap()), ["d"]);
+    assert_eq!(
+        bodies(&client.peek("t", PeekOptions::new().all_states().after(3).max(9)).await.unwrap()),
+        ["d"]
+    );
 }
 
 #[tokio::test(start_paused = true)]
 async fn an_id_finds_its_own_message_or_none() {
     let cluster = Cluster::start(1).await;
     let client = fill(&cluster, &["finished", "running", "waiting"]).await;
-    client.take("t", 1).await.unwrap();
+    client.pop("t", 1, Some(Duration::ZERO)).await.unwrap();
     client.take_with_ack("t", 1, HOUR, None).await.unwrap();
 
     for (id, state) in [
@@ -88,7 +92,7 @@ async fn an_id_finds_its_own_message_or_none() {
         (3, Some(MessageState::Waiting)),
         (u64::MAX, None),
     ] {
-        let found = client.peek_id("t", id).await.unwrap();
+        let found = client.peek("t", PeekOptions::new().id(id)).await.unwrap().pop();
         assert_eq!(found.map(|job| (job.id, job.state())), state.map(|state| (id, state)));
     }
 }
@@ -123,10 +127,10 @@ async fn a_purge_and_a_redrive_affect_only_their_selection() {
     let client = fill(&cluster, &["a", "b", "c", "d", "e"]).await;
     let taken = client.take_with_ack("t", 3, HOUR, None).await.unwrap();
     let deliveries = taken.iter().map(|message| message.delivery);
-    client.nack_with("t", deliveries, NackOptions::new().permanent()).await.unwrap();
+    client.nack("t", deliveries, NackOptions::new().permanent()).await.unwrap();
 
-    assert_eq!(client.redrive_ids("t", []).await.unwrap().remaining, 3);
-    assert_eq!(client.redrive_ids("t", [2, 4]).await.unwrap().moved, 1);
+    assert_eq!(client.redrive("t", RedriveOptions::all().ids([])).await.unwrap().remaining, 3);
+    assert_eq!(client.redrive("t", RedriveOptions::all().ids([2, 4])).await.unwrap().moved, 1);
     assert_eq!(bodies(&dead(&client).await), ["a", "c"]);
 
     let all = PurgeOptions::all;
@@ -254,13 +258,16 @@ async fn a_peek_returns_all_requested_messages_whatever_their_size() {
         [NackOptions::new(), NackOptions::new().permanent(), NackOptions::new().permanent()]
     {
         let taken = client.take_with_ack("t", 2, HOUR, None).await.unwrap();
-        client.nack_with("t", taken.iter().map(|job| job.delivery), options).await.unwrap();
+        client.nack("t", taken.iter().map(|job| job.delivery), options).await.unwrap();
     }
 
-    assert_eq!(ids(client.peek("t", 9).await.unwrap()), [7, 8, 1, 2]);
-    assert_eq!(ids(client.peek("t", 3).await.unwrap()), [7, 8, 1]);
+    assert_eq!(ids(client.peek("t", PeekOptions::new().max(9)).await.unwrap()), [7, 8, 1, 2]);
+    assert_eq!(ids(client.peek("t", PeekOptions::new().max(3)).await.unwrap()), [7, 8, 1]);
     assert_eq!(ids(dead(&client).await), [3, 4, 5, 6]);
-    assert_eq!(ids(client.list_messages("t", 1, 5).await.unwrap()), [2, 3, 4, 5, 6]);
+    assert_eq!(
+        ids(client.peek("t", PeekOptions::new().all_states().after(1).max(5)).await.unwrap()),
+        [2, 3, 4, 5, 6]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -479,8 +486,8 @@ async fn a_failing_job_backs_off_and_becomes_dead() {
     assert!(starts[1] - starts[0] >= SECOND, "{starts:?}");
     assert!(starts[2] - starts[1] >= 2 * SECOND, "{starts:?}");
 
-    assert_eq!(client.redrive("t", 0, 0).await.unwrap().moved, 1);
-    let waiting = client.peek("t", 1).await.unwrap().remove(0);
+    assert_eq!(client.redrive("t", RedriveOptions::all()).await.unwrap().moved, 1);
+    let waiting = client.peek("t", PeekOptions::new()).await.unwrap().remove(0);
     assert_eq!((waiting.id, &*waiting.last_error), (1, "it is bad"));
 }
 
@@ -503,7 +510,7 @@ async fn a_stop_finishes_the_running_jobs_and_takes_no_other() {
     let worker = Worker::new(&client, "t").concurrency(3);
     let tally = in_time(worker.run_until(handler, stop)).await;
     assert_eq!(tally, Ok(Tally { succeeded: 3, failed: 0 }));
-    assert_eq!(bodies(&client.peek("t", 9).await.unwrap()), ["d"]);
+    assert_eq!(bodies(&client.peek("t", PeekOptions::new().max(9)).await.unwrap()), ["d"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -543,7 +550,7 @@ async fn an_interruption_fails_no_job_and_starts_none_twice_against_the_limit() 
         let (tally, ()) = tokio::join!(in_time(run), send_late);
         assert_eq!(tally, Ok(Tally::default()));
 
-        let jobs = client.list_messages("t", 0, 9).await.unwrap();
+        let jobs = client.peek("t", PeekOptions::new().all_states().max(9)).await.unwrap();
         let states = Vec::from_iter(jobs.iter().map(|job| (job.state(), job.delivery_count)));
         assert_eq!(states, [begun, (MessageState::Waiting, 0)], "{limit}");
         client.purge("t", PurgeOptions::all()).await.unwrap();
@@ -580,7 +587,7 @@ async fn a_cancelled_worker_stops_extending_its_job() {
         () = started.notified() => {}
     }
 
-    assert_eq!(bodies(&client.take_wait("t", 1, Some(WAIT_MAX)).await.unwrap()), ["job"]);
+    assert_eq!(bodies(&client.pop("t", 1, Some(WAIT_MAX)).await.unwrap()), ["job"]);
 }
 
 #[tokio::test(start_paused = true)]
@@ -604,7 +611,7 @@ async fn a_worker_outlasts_an_outage_and_applies_each_job_once() {
         cluster.start_all().await;
 
         wait_for("the last job", async || {
-            client.list_messages("t", 0, 1).await.ok()?.is_empty().then_some(())
+            client.peek("t", PeekOptions::new().all_states()).await.ok()?.is_empty().then_some(())
         })
         .await;
     };
@@ -636,7 +643,7 @@ async fn a_worker_never_holds_more_jobs_than_it_has_slots() {
 
     let handler = |job: Job| async move {
         sleep(Duration::from_millis(job.message().id % 7)).await;
-        let running = job.client().topics().await?[0].in_flight;
+        let running = job.client().list_topics().await?.topics[0].in_flight;
         if running <= 5 { Ok(()) } else { Err(format!("{running} jobs are running").into()) }
     };
     let tally = Worker::new(&client, "t").concurrency(5).until_empty().run(handler).await;

@@ -141,7 +141,7 @@ async fn text_json_and_binary_messages_keep_their_bytes_between_rest_and_grpc() 
                 format!(r#"POST /txn?encoding={encoding} {{"send":[{message}]}}"#),
             ] {
                 fields_of(member, &call).await;
-                let taken = client.take("t", 1).await.unwrap();
+                let taken = client.pop("t", 1, Some(Duration::ZERO)).await.unwrap();
                 assert!(taken[0].body == bytes, "{encoding}: {text:?}");
             }
         }

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use quorate_client::TopicOptions;
 use quorate_client::message::Topic;
+use quorate_client::{Batch, NackOptions, PeekOptions, TopicOptions};
 use quorate_harness::Member;
 use quorate_proto::v1::TakeWaitRequest;
 use quorate_proto::v1::queue_client::QueueClient;
@@ -71,20 +71,20 @@ fn bodies(count: u32) -> Vec<Bytes> {
 }
 
 async fn topic(lab: &Lab) -> Outcome<Topic> {
-    Ok(lab.client.topics().await?.pop().ok_or("the topic is missing")?)
+    Ok(lab.client.list_topics().await?.topics.pop().ok_or("the topic is missing")?)
 }
 
 async fn send_all(lab: &Lab, delay: Duration) -> Outcome<()> {
-    lab.client.create_topic_with(TOPIC, TopicOptions::new().max_deliveries(1)).await?;
+    lab.client.create_topic(TOPIC, TopicOptions::new().max_deliveries(1)).await?;
 
     for _ in 0..lab.size / u64::from(BATCH_JOBS) {
-        lab.client.append_delayed(TOPIC, bodies(BATCH_JOBS), delay).await?;
+        lab.client.append(TOPIC, Batch::new(bodies(BATCH_JOBS)).delay(delay)).await?;
     }
     Ok(())
 }
 
 async fn peek(lab: &mut Lab) -> Outcome<()> {
-    expect_count(lab.client.peek(TOPIC, 10).await?.len() as u64, 10)
+    expect_count(lab.client.peek(TOPIC, PeekOptions::new().max(10)).await?.len() as u64, 10)
 }
 
 async fn deep_peek(lab: &mut Lab) -> Outcome<()> {
@@ -153,7 +153,7 @@ async fn nack_all(lab: &mut Lab) -> Outcome<()> {
 
     for deliveries in batches.into_iter().rev() {
         lab.client.extend(TOPIC, deliveries.iter().copied(), LONG).await?;
-        lab.client.nack(TOPIC, deliveries, Duration::ZERO).await?;
+        lab.client.nack(TOPIC, deliveries, NackOptions::new()).await?;
     }
     expect_count(topic(lab).await?.dead, lab.size)
 }
@@ -164,15 +164,16 @@ async fn purge(lab: &mut Lab) -> Outcome<()> {
 }
 
 async fn create_topics(lab: &mut Lab) -> Outcome<()> {
-    let create = async |number| Ok(lab.client.create_topic(key_bytes(number)).await?);
+    let create =
+        async |number| Ok(lab.client.create_topic(key_bytes(number), TopicOptions::new()).await?);
     concurrently(lab.size - 1, create).await?;
-    lab.client.create_topic(TOPIC).await?;
+    lab.client.create_topic(TOPIC, TopicOptions::new()).await?;
     Ok(())
 }
 
 /// Sends single jobs, each of which ends the wait of one worker.
 async fn send_to_workers(lab: &mut Lab) -> Outcome<()> {
-    lab.client.create_topic(TOPIC).await?;
+    lab.client.create_topic(TOPIC, TopicOptions::new()).await?;
 
     let request = TakeWaitRequest {
         topic: TOPIC.into(),

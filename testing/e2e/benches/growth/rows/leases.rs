@@ -3,7 +3,7 @@
 use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
-use quorate_client::{Operation, PutOptions, Txn};
+use quorate_client::{LeaseOptions, Operation, PutOptions, Txn};
 use quorate_proto::etcdserverpb::LeaseKeepAliveRequest;
 use quorate_proto::etcdserverpb::lease_client::LeaseClient;
 
@@ -43,11 +43,13 @@ pub(super) fn series() -> Vec<Series> {
 }
 
 pub(super) async fn grant(lab: &Lab, ttl: Duration) -> Outcome<i64> {
-    Ok(lab.client.lease_grant(ttl.as_secs().try_into()?).await?.id)
+    Ok(lab.client.lease_grant(ttl.as_secs().try_into()?, LeaseOptions::new()).await?.id)
 }
 
 async fn grant_with_id(lab: &Lab, id: u64) -> Outcome<()> {
-    lab.client.lease_grant_with_id(id.try_into()?, LONG_TTL.as_secs().try_into()?).await?;
+    lab.client
+        .lease_grant(LONG_TTL.as_secs().try_into()?, LeaseOptions::new().id(id.try_into()?))
+        .await?;
     Ok(())
 }
 

@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use quorate_client::MemberAddOptions;
 use quorate_harness::{READY, ports};
 
 use super::*;
@@ -48,7 +49,9 @@ fn save(member: &Member, name: &str) -> PathBuf {
 
 fn add(at: &Member, new: &Member) {
     let urls = [new.peer_url()];
-    runtime().block_on(async { at.client(WAIT_MAX).member_add(&urls, false).await.unwrap() });
+    runtime().block_on(async {
+        at.client(WAIT_MAX).member_add(&urls, MemberAddOptions::new()).await.unwrap()
+    });
 }
 
 /// Adds all members to the cluster of the first one.

@@ -7,8 +7,9 @@ mod survivors;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::time::Duration;
 
-use quorate_client::{Client, PutOptions, RangeOptions};
+use quorate_client::{Client, PutOptions, RangeOptions, TopicOptions};
 use quorate_harness::process::{WAIT_MAX, quorate, run_command};
 use quorate_harness::{Cluster, Member};
 use tokio::runtime::{Builder, Runtime};
@@ -85,9 +86,9 @@ fn save_under_writes(
     let queried = &cluster.members[1];
     let client = writer.client(WAIT_MAX);
     let before = runtime.block_on(async {
-        client.create_topic("t").await.unwrap();
+        client.create_topic("t", TopicOptions::new()).await.unwrap();
         client.append("t", ["taken", "waiting"]).await.unwrap();
-        client.take("t", 1).await.unwrap();
+        client.pop("t", 1, Some(Duration::ZERO)).await.unwrap();
 
         for number in 0..KEYS {
             put(&client, &format!("before/{number:03}"), "first").await;
@@ -169,7 +170,9 @@ fn a_backup_of_a_running_cluster_becomes_another_cluster() {
         }
     }
 
-    let taken = runtime.block_on(new.members[0].client(WAIT_MAX).take("t", 9)).unwrap();
+    let taken = runtime
+        .block_on(new.members[0].client(WAIT_MAX).pop("t", 9, Some(Duration::ZERO)))
+        .unwrap();
     assert!(matches!(&taken[..], [only] if only.id == 2 && only.body == "waiting"), "{taken:?}");
 
     // The new cluster accepts writes on every member and survives the loss of one.

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use quorate_client::MemberAddOptions;
 use quorate_harness::clients::http::Request;
 use quorate_harness::clients::metrics::Page;
 use quorate_harness::process::{run, run_command};
@@ -125,7 +126,7 @@ fn a_new_member_of_a_forced_cluster_does_not_revive_the_old_one() {
     start(forced, &[FORCE]);
     forced.wait_until_ready();
     let client = forced.client(Duration::from_mins(1));
-    runtime().block_on(client.member_add(&[old.peer_url()], false)).unwrap();
+    runtime().block_on(client.member_add(&[old.peer_url()], MemberAddOptions::new())).unwrap();
 
     old.flags = vec!["--initial-cluster-state=existing".into()];
     let is_refused = |reason| {
@@ -157,7 +158,7 @@ fn with_a_forgotten_flag() -> Cluster {
     start(first, &[FORCE, ACCEPT]);
     first.wait_until_ready();
     let client = first.client(Duration::from_mins(1));
-    runtime().block_on(client.member_add(&[second.peer_url()], false)).unwrap();
+    runtime().block_on(client.member_add(&[second.peer_url()], MemberAddOptions::new())).unwrap();
 
     std::fs::remove_dir_all(&second.data_dir).unwrap();
     start(second, &["--initial-cluster-state=existing"]);

@@ -6,7 +6,7 @@
 use std::thread::sleep;
 use std::time::Duration;
 
-use quorate_client::RangeOptions;
+use quorate_client::{MoveLeaderOptions, RangeOptions};
 use quorate_faults::scenario::{Scenario, WRITES_BETWEEN};
 use quorate_harness::Cluster;
 use quorate_harness::process::WAIT_MAX;
@@ -90,7 +90,9 @@ fn moved_leaders() {
         let target = status.header.expect("a response has a header").member_id;
         let member = &scenario.cluster.members[leader];
         let moved = member.client(WAIT_MAX);
-        let moved = scenario.runtime.block_on(moved.move_leader(&member.endpoint(), target));
+        let moved = scenario.runtime.block_on(
+            moved.move_leader(&member.endpoint(), MoveLeaderOptions::new().target(target)),
+        );
         moved.expect("the next one takes over");
         assert_eq!(scenario.leader(), (leader + 1) % 3);
         scenario.clients.wait_for_writes(WRITES_BETWEEN / 2);

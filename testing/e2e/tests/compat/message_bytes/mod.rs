@@ -2,9 +2,11 @@
 
 use std::io::{Seek, Write};
 use std::process::{Command, Output};
+use std::time::Duration;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
+use quorate_client::TopicOptions;
 use quorate_harness::clients::http::Request;
 use quorate_harness::process::{WAIT_MAX, quorate};
 use quorate_harness::programs::{python, require_success};
@@ -90,7 +92,8 @@ impl Client {
         match self {
             Self::Rust => {
                 let max = u32::try_from(kinds.len()).unwrap();
-                let messages = member.client(WAIT_MAX).take(TOPIC, max).await.unwrap();
+                let messages =
+                    member.client(WAIT_MAX).pop(TOPIC, max, Some(Duration::ZERO)).await.unwrap();
                 messages.iter().map(|message| message.body.to_vec()).collect()
             }
             Self::Rest => kinds.iter().map(|kind| take_rest(member, *kind)).collect(),
@@ -172,7 +175,7 @@ fn output_of(command: &mut Command) -> Vec<u8> {
 async fn exchange(clients: &[Client]) {
     let cluster = Cluster::start(1);
     let member = &cluster.members[0];
-    member.client(WAIT_MAX).create_topic(TOPIC).await.unwrap();
+    member.client(WAIT_MAX).create_topic(TOPIC, TopicOptions::new()).await.unwrap();
 
     let samples = samples();
     let kinds: Vec<_> = samples.iter().map(|sample| sample.kind).collect();

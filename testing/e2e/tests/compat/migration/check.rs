@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 
-use quorate_client::{Client, PutOptions};
+use quorate_client::{Client, LeaseOptions, PutOptions};
 use quorate_config::{Configuration, Invoked};
 use quorate_harness::pki::{self, Pki, Port};
 use quorate_harness::process::{Process, WAIT_MAX, quorate, run_command, without_settings};
@@ -68,7 +68,7 @@ async fn start_etcd(program: &Path, directory: &Path) -> Member {
 
 /// Writes users, and keys with history, leases and deletions on both sides of a compaction.
 async fn fill(client: &Client) {
-    let lease = client.lease_grant(3600).await.unwrap().id;
+    let lease = client.lease_grant(3600, LeaseOptions::new()).await.unwrap().id;
     for round in 0..3 {
         for number in 0..20 {
             let options =

@@ -3,7 +3,7 @@
 use std::process::Command;
 
 use quorate_client::message::KeyValue;
-use quorate_client::{Client, PutOptions, RangeOptions};
+use quorate_client::{Client, LeaseOptions, PutOptions, RangeOptions};
 use quorate_harness::process::{Process, WAIT_MAX};
 use quorate_harness::programs::{require_etcd, require_etcdctl};
 use quorate_harness::{Cluster, Server, wait_for};
@@ -20,7 +20,7 @@ async fn keys_are_copied_and_followed_without_their_versions_and_leases() {
     let old = source.members[0].client(WAIT_MAX);
     let new = target.members[0].client(WAIT_MAX);
 
-    let lease = old.lease_grant(600).await.unwrap().id;
+    let lease = old.lease_grant(600, LeaseOptions::new()).await.unwrap().id;
     for value in ["first", "second"] {
         old.put("leased", value, PutOptions::new().lease(lease)).await.unwrap();
     }

@@ -5,7 +5,7 @@ use std::process::Command;
 use futures_util::future::join_all;
 use quorate_client::{
     Client, Code, Error, Keys, Lock, Loss, Options, PermissionType, PutOptions, RangeOptions,
-    SnapshotFormat, Tls, WatchOptions,
+    SnapshotFormat, Tls, TopicOptions, WatchOptions,
 };
 use quorate_harness::Cluster;
 use quorate_harness::pki::Port;
@@ -104,8 +104,8 @@ async fn a_client_renews_its_token_and_reports_a_revoked_permission() {
     root.role_grant_permission("ann", PermissionType::Readwrite, Keys::topic("jobs"))
         .await
         .unwrap();
-    root.create_topic("jobs").await.unwrap();
-    let (taken, ()) = tokio::join!(ann.take_wait("jobs", 1, Some(WAIT_MAX)), async {
+    root.create_topic("jobs", TopicOptions::new()).await.unwrap();
+    let (taken, ()) = tokio::join!(ann.pop("jobs", 1, Some(WAIT_MAX)), async {
         root.user_change_password("ann", "ann-secret").await.unwrap();
         root.append("jobs", ["a", "b"]).await.unwrap();
     });

@@ -7,7 +7,8 @@ mod syntax;
 use std::ffi::OsString;
 
 use clap::Args;
-use quorate_client::{Condition, QueueTxn, TxnFailure};
+use quorate_client::internal::TxnFailure;
+use quorate_client::{Condition, QueueTxn};
 
 use self::steps::Steps;
 use self::syntax::Dialect;

@@ -2,7 +2,8 @@
 
 use clap::{Args, Parser};
 use quorate_client::{
-    Condition, DeleteOptions, Operand, Operation, PutOptions, RangeOptions, Relation, Txn,
+    Condition, DeleteOptions, IncrementOptions, Operand, Operation, PutOptions, RangeOptions,
+    Relation, Txn,
 };
 use quorate_command::{Token, quoted, words};
 
@@ -207,7 +208,7 @@ pub(super) fn operation(text: &str, dialect: Dialect) -> Result<Operation, Strin
             Ok(Operation::put(key, value, dialect.put_options(lease)))
         }
         Syntax::Increment { key, by, ttl } => {
-            Ok(Operation::increment_with_ttl(key, by, ttl.unwrap_or(0)))
+            Ok(Operation::increment(key, by, IncrementOptions::new().ttl(ttl.unwrap_or(0))))
         }
         Syntax::Get(Keys { key, end, prefix }) => {
             let options = RangeOptions::new().until(end.unwrap_or_default());
@@ -291,8 +292,11 @@ mod tests {
             ("put a 1", put(PutOptions::new().ttl(60))),
             ("put a 1 --ttl 5s", put(PutOptions::new().ttl(5))),
             ("put a 1 --lease ff", put(PutOptions::new().lease(255))),
-            ("increment a", Operation::increment("a", 1)),
-            ("increment a -2 --ttl 1m", Operation::increment_with_ttl("a", -2, 60)),
+            ("increment a", Operation::increment("a", 1, IncrementOptions::new())),
+            (
+                "increment a -2 --ttl 1m",
+                Operation::increment("a", -2, IncrementOptions::new().ttl(60)),
+            ),
         ] {
             assert_eq!(operation(text, Dialect { ttl: Some(60), ..OWN }), Ok(expected), "{text}");
         }

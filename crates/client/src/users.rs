@@ -48,6 +48,7 @@ impl Keys {
     }
 
     /// Returns the first key and the end of the range, in etcd's notation.
+    #[doc(hidden)]
     pub fn bounds(&self) -> (&[u8], &[u8]) {
         (&self.start, &self.end)
     }

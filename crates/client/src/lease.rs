@@ -9,8 +9,8 @@ use quorate_proto::etcdserverpb::{
 use tonic::metadata::MetadataValue;
 use tonic::{Request, Status};
 
-use crate::auth::login::Channel;
-use crate::client::{Client, RESPONSE_BYTES_MAX};
+use crate::channel::{Channel, RESPONSE_BYTES_MAX};
+use crate::client::Client;
 use crate::error::Error;
 use crate::message::{
     LeaseGrantResponse, LeaseLeasesResponse, LeaseRevokeResponse, LeaseTimeToLiveResponse,
@@ -20,48 +20,58 @@ use crate::retry;
 /// The metadata with which a grant asks for a deadline.
 const DEADLINE: &str = "quorate-deadline";
 
+/// Options for [`Client::lease_grant`].
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LeaseOptions {
+    id: i64,
+    has_deadline: bool,
+}
+
+impl LeaseOptions {
+    /// Returns the options for a lease that an election or a restart can extend.
+    pub fn new() -> Self {
+        Self::default()
+    }
+
+    /// Sets the id of the lease. With the default of 0, the server chooses one.
+    #[must_use]
+    pub fn id(self, id: i64) -> Self {
+        Self { id, ..self }
+    }
+
+    /// Prevents elections and restarts from extending the lease until its first renewal. Use it for
+    /// keys that must expire on time, such as login codes. The cluster rejects this option together
+    /// with [`Self::id`].
+    ///
+    /// etcd grants an ordinary lease instead. So does a cluster whose version is below 0.5, or
+    /// whose members disagree about the time.
+    #[must_use]
+    pub fn deadline(self) -> Self {
+        Self { has_deadline: true, ..self }
+    }
+}
+
 impl Client {
     /// Creates a lease that expires after `ttl` seconds, unless it is [renewed](Self::keep_alive).
-    /// The server raises `ttl` to its minimum. An election or a restart can extend the lease.
+    /// The server raises `ttl` to its minimum.
     ///
     /// # Errors
     ///
     /// See [`Error`]. If the [outcome is unknown](Error::is_outcome_unknown), an unused lease may
-    /// exist until it expires.
-    pub async fn lease_grant(&self, ttl: i64) -> Result<LeaseGrantResponse, Error> {
-        self.lease_grant_with_id(0, ttl).await
-    }
-
-    /// Like [`Self::lease_grant`], but elections and restarts do not extend the lease until its
-    /// first renewal. Use it for keys that must expire on time, such as login codes.
-    ///
-    /// etcd grants an ordinary lease instead. So does a cluster whose version is below 0.5, or
-    /// whose members disagree about the time.
-    ///
-    /// # Errors
-    ///
-    /// As for [`Self::lease_grant`].
-    pub async fn lease_grant_with_deadline(&self, ttl: i64) -> Result<LeaseGrantResponse, Error> {
+    /// exist until it expires. If the chosen id is in use, the code is `FailedPrecondition`.
+    pub async fn lease_grant(
+        &self,
+        ttl: i64,
+        options: LeaseOptions,
+    ) -> Result<LeaseGrantResponse, Error> {
+        let LeaseOptions { id, has_deadline } = options;
         let call = |channel| async move {
-            let mut request = Request::new(LeaseGrantRequest { ttl, id: 0 });
-            request.metadata_mut().insert(DEADLINE, MetadataValue::from_static("true"));
+            let mut request = Request::new(LeaseGrantRequest { ttl, id });
+            if has_deadline {
+                request.metadata_mut().insert(DEADLINE, MetadataValue::from_static("true"));
+            }
             leases(channel).lease_grant(request).await
         };
-        self.pool.write(call).await
-    }
-
-    /// Like [`Self::lease_grant`], but with a chosen id. If `id` is 0, the server chooses one.
-    ///
-    /// # Errors
-    ///
-    /// See [`Error`]. If the lease already exists, the code is `FailedPrecondition`.
-    pub async fn lease_grant_with_id(
-        &self,
-        id: i64,
-        ttl: i64,
-    ) -> Result<LeaseGrantResponse, Error> {
-        let call =
-            |channel| async { leases(channel).lease_grant(LeaseGrantRequest { ttl, id }).await };
         self.pool.write(call).await
     }
 
@@ -105,7 +115,7 @@ impl Client {
 }
 
 /// Renews a lease once. Returns its time to live, which is 0 if the lease does not exist.
-pub(super) async fn renew(channel: Channel, id: i64) -> Result<i64, Status> {
+pub(crate) async fn renew(channel: Channel, id: i64) -> Result<i64, Status> {
     let requests = stream::iter([LeaseKeepAliveRequest { id }]);
     let mut responses = leases(channel).lease_keep_alive(requests).await?.into_inner();
     Ok(retry::first_message(&mut responses).await?.ttl)
