@@ -98,12 +98,45 @@ const CLI: Layers = Layers {
     ],
 };
 
+/// The top rows add their methods to `Client`, and the rows below `client` carry the requests.
+const CLIENT: Layers = Layers {
+    root: "crates/client/src",
+    rows: &[
+        &["internal"],
+        &["cluster", "coordination", "counter", "inspect", "queue", "snapshot", "users"],
+        &["kv"],
+        &["transaction"],
+        &["lease"],
+        &["client"],
+        &["retry", "records"],
+        &["pool"],
+        &["options"],
+        &["login"],
+        &["channel", "error"],
+        &["denial", "endpoint", "message", "request", "session"],
+    ],
+};
+
+const CLIENT_QUEUE: Layers = Layers {
+    root: "crates/client/src/queue",
+    rows: &[
+        &["worker"],
+        &["run"],
+        &["requests"],
+        &["keeper", "slots"],
+        &["job", "messages", "settings", "topics"],
+        &["deliveries", "take", "txn"],
+        &["options"],
+    ],
+};
+
 /// The path of this file, for messages.
 const HERE: &str = "xtask/src/tidy/layers.rs";
 
 /// Finds uses of a folder in the same row or a higher one, and folders without a row.
 pub(super) fn upward(tree: &Tree) -> Vec<Finding> {
-    [STORE, SERVER, NODE, REPLICA, CLI].iter().flat_map(|layers| layers.upward(tree)).collect()
+    let all = [STORE, SERVER, NODE, REPLICA, CLI, CLIENT, CLIENT_QUEUE];
+    all.iter().flat_map(|layers| layers.upward(tree)).collect()
 }
 
 impl Layers {
@@ -385,6 +418,23 @@ mod tests {
             let path = format!("{}/{part}/mod.rs", NODE.root);
             let tree = Tree::sample([(path.as_str(), "use crate::internal::Storage;")]);
             assert_eq!(upward(&tree).len(), 1, "{part}");
+        }
+    }
+
+    #[test]
+    fn the_files_of_the_client_may_form_no_circle() {
+        let lib = ("crates/client/src/lib.rs", "pub use client::Client;");
+        for (file, text, cause) in [
+            ("pool.rs", "use crate::Client;", "pool uses client"),
+            ("error.rs", "use crate::login::Login;", "error uses login"),
+            ("client.rs", "use crate::queue::Worker;", "client uses queue"),
+            ("queue/run.rs", "use super::worker::Worker;", "run uses worker"),
+            ("queue/requests.rs", "use crate::queue::run::Run;", "requests uses run"),
+        ] {
+            let path = format!("{}/{file}", CLIENT.root);
+            let findings = upward(&Tree::sample([lib, (path.as_str(), text)]));
+            let causes: Vec<_> = findings.into_iter().map(|finding| finding.cause).collect();
+            assert_eq!(causes, [format!("{cause}, which is not below it")]);
         }
     }
 
