@@ -18,7 +18,7 @@ macro_rules! error_kinds {
     ($($kind:ident: $code:ident, $text:literal;)*) => {
         /// The cause of a failed request, as the server has reported it.
         ///
-        /// It displays as its text. If that text has numbers, use [`Self::text_with`] instead.
+        /// It displays as its text. In that text, each `{}` stands for a number.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
         #[non_exhaustive]
         pub enum ErrorKind {
@@ -41,6 +41,7 @@ macro_rules! error_kinds {
 
             /// Returns the usual status code. The Lock and Election services often send
             /// [`Code::Unknown`] instead.
+            #[doc(hidden)]
             #[must_use]
             pub const fn code(self) -> Code {
                 match self {
@@ -237,6 +238,7 @@ impl ErrorKind {
     /// # Panics
     ///
     /// Panics unless the text has one placeholder for each number.
+    #[doc(hidden)]
     #[must_use]
     pub fn text_with(self, numbers: &[impl fmt::Display]) -> String {
         let placeholders = self.text().matches(NUMBER).count();
