@@ -21,7 +21,7 @@ use std::{env, fs, thread};
 use anyhow::{Context, Result};
 use clap::error::ErrorKind;
 use clap::{ArgMatches, CommandFactory, FromArgMatches, Parser, Subcommand};
-use quorate_config::log::{Logging, json as json_log, output as log_output};
+use quorate_config::log::{Logging, journal, json as json_log, output as log_output};
 use quorate_config::{CommandLine, Configuration, Invocation, Problem, Problems, url_password};
 use quorate_node::StartError;
 use quorate_node::internal::MemberLabel;
@@ -159,7 +159,9 @@ fn print_usage(usage: &clap::Error) -> ExitCode {
 
     // clap would quote an argument or a variable with its password and its control characters.
     let text = url_password::unless_quoted(text);
-    format!("Error: {}", text.trim_end()).lines().for_each(output::note);
+    for line in format!("Error: {}", text.trim_end()).lines() {
+        output::note(&format!("{}{line}", journal::error_prefix()));
+    }
     ExitCode::from(USAGE_ERROR)
 }
 
@@ -176,11 +178,12 @@ fn print_problems(problems: &Problems) -> ExitCode {
 /// Prints an error to standard error. Under the name `etcd`, it has the format of etcd's log.
 fn print_error(text: &str) {
     let program = env::args_os().next().unwrap_or_default();
+    let level = journal::error_prefix();
 
     if Path::new(&program).ends_with("etcd") {
-        output::note(&json_log::error_line(text));
+        output::note(&format!("{level}{}", json_log::error_line(text)));
     } else {
-        output::note(&format!("Error: {text}"));
+        output::note(&format!("{level}Error: {text}"));
     }
 }
 
@@ -369,7 +372,7 @@ fn report_reason(text: &str, severity: Severity, logging: &Logging, outputs: &[S
         }
     }
 
-    log_output::note(&format!("Error: {text}"));
+    log_output::note(&format!("{}Error: {text}", journal::error_prefix()));
 }
 
 /// Returns whether a log with these `--log-outputs` reaches standard error or standard output.

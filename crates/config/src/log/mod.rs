@@ -1,5 +1,6 @@
 //! The log: its options, which all commands have, its JSON format, and its outputs.
 
+pub mod journal;
 pub mod json;
 pub mod output;
 
@@ -98,7 +99,7 @@ impl Logging {
     pub fn start_for_client(&self) -> Result<(), Problem> {
         // A worker names its topic and its process when it starts.
         let level = "warn,quorate_client::queue::worker=info";
-        self.install(level, BoxMakeWriter::new(io::stderr), true)
+        self.install(level, journal::with_levels(io::stderr, io::stderr()), true)
     }
 
     fn install(&self, level: &str, writer: BoxMakeWriter, is_stderr: bool) -> Result<(), Problem> {
@@ -158,12 +159,16 @@ fn parse_filter(level: &str) -> Result<EnvFilter, Problem> {
 /// Opens an item of `--log-outputs`.
 fn open_output(output: &str) -> Result<BoxMakeWriter, Problem> {
     let started = match output {
-        "stdout" => Output::start(io::stdout()),
-        name if STDERR_NAMES.contains(&name) => Output::stderr(),
-        path => Output::start(open_file(path)?),
+        "stdout" => {
+            Output::start(io::stdout()).map(|output| journal::with_levels(output, io::stdout()))
+        }
+        name if STDERR_NAMES.contains(&name) => {
+            Output::stderr().map(|output| journal::with_levels(output, io::stderr()))
+        }
+        path => Output::start(open_file(path)?).map(BoxMakeWriter::new),
     };
 
-    started.map(BoxMakeWriter::new).map_err(|error| {
+    started.map_err(|error| {
         let remedy = format!("raise the limit on threads: {error}");
         Problem::general("cannot start the log's thread", remedy)
     })

@@ -7,6 +7,7 @@ mod dev;
 mod dev_dashboard;
 mod escapes;
 mod forced_cluster;
+mod journal;
 mod peer_urls;
 mod runtimes;
 mod signals;
