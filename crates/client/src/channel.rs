@@ -34,6 +34,11 @@ impl Channel {
     pub(crate) fn for_attempt(&self, session: Option<HeaderValue>) -> Self {
         Self { session, ..self.clone() }
     }
+
+    /// Returns whether the requests carry a token.
+    pub(crate) fn has_token(&self) -> bool {
+        self.token.as_deref().is_some_and(Option::is_some)
+    }
 }
 
 impl From<transport::Channel> for Channel {

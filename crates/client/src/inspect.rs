@@ -117,6 +117,10 @@ async fn fetch(mut channel: Channel, path: &str) -> Result<Response<Bytes>, Stat
             Some(status) => Err(status),
             None => Ok(Response::new(body)),
         },
+        // These are the errors of a gRPC call, so that a login and the advice are the same.
+        StatusCode::UNAUTHORIZED if !channel.has_token() => {
+            Err(Status::invalid_argument(ErrorKind::UserEmpty.text()))
+        }
         StatusCode::UNAUTHORIZED => Err(Status::unauthenticated(ErrorKind::InvalidToken.text())),
         StatusCode::FORBIDDEN => Err(Status::permission_denied(problem())),
         _ => Err(Status::unavailable(problem())),
