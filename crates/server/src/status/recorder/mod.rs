@@ -285,7 +285,7 @@ async fn observe(member: &LocalMember) {
             full_topics.update(member);
         }
         let status = Status { has_full_topic: full_topics.count > 0, ..collect::health(member) };
-        problems.update(member, &status, &outages);
+        problems.update(member, &status);
 
         let peers = peer_samples(member, &outages).await;
         for (event, age) in outages.update(Instant::now(), &peers) {
@@ -392,10 +392,10 @@ struct Problems {
 
 impl Problems {
     /// Records the findings that have begun or ended.
-    fn update(&mut self, member: &LocalMember, status: &Status, outages: &Outages) {
+    fn update(&mut self, member: &LocalMember, status: &Status) {
         let lacks_leader = status.impairment() == Some(Impairment::NoLeader);
         if lacks_leader && !self.lacks_leader {
-            member.record(Observation::new(EventKind::NoLeader, None, reach(member, outages)));
+            member.record(Observation::new(EventKind::NoLeader, None, ""));
         }
         self.lacks_leader = lacks_leader;
 
@@ -436,17 +436,6 @@ impl Problems {
 /// resolved. A warning can become a failure, and an impairment can change its cause.
 fn continues(new: &Finding, ended: &Finding) -> bool {
     new.check == ended.check && (new.check == Check::Members || new.severity > ended.severity)
-}
-
-/// Describes the voters that this member reaches, or nothing if it does not know them yet.
-fn reach(member: &LocalMember, outages: &Outages) -> String {
-    let voters = member.telemetry.voters.lock();
-    if voters.is_empty() {
-        return String::new();
-    }
-
-    let reachable = voters.iter().filter(|id| !outages.has(**id)).count();
-    format!(", with {reachable} of {} voters reachable", voters.len())
 }
 
 fn is_worth_recording(member: &LocalMember, status: &Status, finding: &Finding) -> bool {
