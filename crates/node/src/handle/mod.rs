@@ -662,6 +662,12 @@ where
         self.inner.peers.is_isolated.store(is_isolated, Ordering::Relaxed);
     }
 
+    /// Returns whether [`Self::set_isolated`] is in effect.
+    #[must_use]
+    pub fn is_isolated(&self) -> bool {
+        self.inner.peers.is_isolated.load(Ordering::Relaxed)
+    }
+
     /// Waits until all earlier proposals at this member are answered or dropped, or the node has
     /// stopped. The call keeps waiting while there is no leader.
     pub async fn flush(&self) {

@@ -63,6 +63,47 @@ async fn a_lost_leader_leaves_an_election_with_its_true_gap() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_isolated_majority_is_not_called_reachable() {
+    let cluster = Cluster::start(5).await;
+    for member in &cluster.members[..3] {
+        member.server().set_isolated(true);
+    }
+
+    for member in [&cluster.members[0], &cluster.members[4]] {
+        let verdict = verdict(member, "no_leader").await;
+        let summary = "All 5 members respond. Too few of them can reach each other.";
+        assert_eq!(verdict["summary"], summary);
+        assert_eq!(
+            verdict["findings"][0]["cause"],
+            "At most 2 of 5 voters are connected. That is not a majority."
+        );
+        assert!(event(member, " no leader").await.text.ends_with(" no leader."));
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn history_fills_the_quota_with_a_warning_only_if_its_retention_is_set() {
+    for (retention, health) in
+        [(None, "healthy"), (Some("--auto-compaction-retention=1h"), "degraded")]
+    {
+        let flags = Vec::from_iter(retention.into_iter().chain(["--quota-backend-bytes=1000000"]));
+        let cluster = Cluster::start_with(1, &flags).await;
+        let member = &cluster.members[0];
+        let client = member.client(WAIT_MAX);
+
+        client.put("live", vec![0; 750_000], PutOptions::new()).await.unwrap();
+        for _ in 0..4 {
+            client.put("changing", vec![0; 40_000], PutOptions::new()).await.unwrap();
+        }
+
+        let mut body = get(member, "/cluster").await;
+        let quota = body["members"][0]["status"]["quotas"]["disk"].take();
+        assert!(quota["used"].as_u64() > Some(900_000), "{quota}");
+        assert_eq!(body["verdict"]["health"], health, "{quota}");
+    }
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_full_disk_has_a_beginning_and_an_end() {
     let cluster = Cluster::start(1).await;
     let member = &cluster.members[0];
@@ -157,6 +198,12 @@ async fn a_change_of_the_members_appears_once() {
         found.iter().any(|event| event.observers.len() > 1).then_some(found)
     };
     assert_eq!(wait_for("several observers", added).await.len(), 1);
+
+    // Only the first member was told the name.
+    for member in &cluster.members {
+        assert_eq!(verdict(member, "degraded").await["findings"][0]["member"], "n4");
+        assert_eq!(events(member).await.missing, [""; 0]);
+    }
 }
 
 #[tokio::test(start_paused = true)]

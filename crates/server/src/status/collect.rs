@@ -9,7 +9,8 @@ use quorate_node::internal::{
 };
 use quorate_node::{MemberKind, RoleName};
 use quorate_state::Cause;
-use quorate_state::space::{Resource, Space, Volume};
+use quorate_state::space::{Resource, Space, Usage, Volume};
+use quorate_state::tasks::AutoCompaction;
 use tokio::time::timeout;
 
 use super::model::{
@@ -20,6 +21,7 @@ use super::verdict::{Severity, findings_of};
 use super::{log_entries, redaction};
 use crate::common::duration::millis;
 use crate::common::{API_VERSION, Error, hex_id};
+use crate::events::Circumstance;
 use crate::member::LocalMember;
 use crate::metrics::syncs::SyncCounts;
 use crate::rest::error::ApiError;
@@ -46,6 +48,7 @@ pub(super) enum Extent {
 /// Returns the status. Fails if the member has stopped, or its driver does not respond.
 pub(super) async fn status(member: &LocalMember, extent: Extent) -> Result<Status, ApiError> {
     let detail = node_detail(member).await?;
+    let peer_ids = peer_ids(member).await;
     let watches = member.data.reader.watch_status();
 
     // A restarted member has an old state until it has caught up, so it reports none of it.
@@ -68,7 +71,8 @@ pub(super) async fn status(member: &LocalMember, extent: Extent) -> Result<Statu
         snapshot_index: detail.snapshot_index,
         election_timer: detail.election_timer.map(timer),
         peers: peers(member, &detail.peers),
-        disconnected: disconnected(member),
+        disconnected: disconnected(member, &peer_ids),
+        added_names: added_names(member, &peer_ids),
         founders_missing: founders_missing(member),
         replaced_peers: detail.replaced_peers.iter().map(|id| hex_id(id.value())).collect(),
         lost_data_at: lost_data_at(member, &detail),
@@ -127,7 +131,7 @@ pub(super) fn health(member: &LocalMember) -> Status {
         availability: availability_name(availability).to_owned(),
         rejects_writes: member.rejects_writes(),
         alarms: if availability.is_draining() { Vec::new() } else { alarms(member) },
-        quotas: is_current.then(|| quotas(&space)),
+        quotas: is_current.then(|| quotas(member, &space)),
         capacity: Some(capacity(&space)),
         shortage: member.describe_need(),
         full_memory: member.describe_full_memory(),
@@ -161,6 +165,14 @@ async fn node_detail(member: &LocalMember) -> Result<NodeDetail, ApiError> {
     Ok(detail)
 }
 
+/// Returns the ids of the other members, or none if the driver thread does not respond.
+async fn peer_ids(member: &LocalMember) -> Vec<u64> {
+    let Ok(Ok(members)) = timeout(DRIVER_TIMEOUT, member.node.members()).await else {
+        return Vec::new();
+    };
+    members.iter().map(|listed| listed.id).filter(|id| *id != member.identity.id).collect()
+}
+
 /// Describes the recent log entries, unless this member cannot yet decide who may see them.
 fn visible_log(member: &LocalMember, detail: &NodeDetail) -> Vec<Entry> {
     if redaction::may_lack_permissions(member, &detail.entries) {
@@ -183,12 +195,21 @@ fn alarms(member: &LocalMember) -> Vec<Alarm> {
     member.data.space.alarms().iter().map(alarm).collect()
 }
 
-fn quotas(space: &Space) -> Quotas {
+fn quotas(member: &LocalMember, space: &Space) -> Quotas {
     let [memory, disk] = space.usages().map(|usage| Quota {
         used: usage.used(),
+        reclaimable: reclaimable(member, usage),
         limit: Some(usage.quota).filter(|quota| *quota != u64::MAX),
     });
     Quotas { memory, disk }
+}
+
+/// Returns the history that gives way to new data. A retention that the operator has set does not.
+pub(super) fn reclaimable(member: &LocalMember, usage: Usage) -> u64 {
+    match member.settings.auto_compaction {
+        Some(AutoCompaction::UpTo(_)) => usage.history,
+        Some(AutoCompaction::Periodic(_) | AutoCompaction::Revision(_)) | None => 0,
+    }
 }
 
 pub(super) fn capacity(space: &Space) -> Capacity {
@@ -202,9 +223,29 @@ pub(super) fn capacity(space: &Space) -> Capacity {
     }
 }
 
-fn disconnected(member: &LocalMember) -> Vec<String> {
+fn disconnected(member: &LocalMember, peer_ids: &[u64]) -> Vec<String> {
+    // An isolated member keeps its connections, but drops their messages.
+    if member.node.is_isolated() {
+        return peer_ids.iter().copied().map(hex_id).collect();
+    }
+
     let peers = member.node.peer_metrics().into_iter();
     peers.filter(|peer| !peer.is_connected).map(|peer| hex_id(peer.id.value())).collect()
+}
+
+/// Returns the names that only this member's events have, because it has added those peers.
+fn added_names(member: &LocalMember, peer_ids: &[u64]) -> BTreeMap<String, String> {
+    let published = names(member);
+    let peers = peer_ids.iter().copied();
+    let unstarted = Vec::from_iter(peers.filter(|id| !published.contains_key(id)).map(hex_id));
+    if unstarted.is_empty() {
+        return BTreeMap::new();
+    }
+
+    let events = member.telemetry.events.all().into_iter();
+    let namings = events.filter(|event| event.circumstance == Some(Circumstance::Naming));
+    let names = namings.filter_map(|event| Some((event.member?, event.subject)));
+    names.filter(|(id, _)| unstarted.contains(id)).collect()
 }
 
 fn founders_missing(member: &LocalMember) -> Vec<String> {

@@ -4,6 +4,8 @@
 //! default, and a field that can gain values is a text. Only administrators see a field that
 //! `redaction.rs` does not list. Ids are hexadecimal, and sizes are in bytes.
 
+use std::collections::BTreeMap;
+
 use quorate_node::internal::Impairment;
 use quorate_state::space::stored_bytes_max;
 use serde::{Deserialize, Serialize};
@@ -38,6 +40,9 @@ pub struct Member {
     pub is_learner: bool,
     /// True if it was added as a voter, but gets its vote only once it has caught up.
     pub awaits_promotion: bool,
+    /// True if the cluster does not list it, and only [`ClusterStatus::merge`] has added it.
+    #[serde(skip)]
+    pub is_unlisted: bool,
     /// The status, if the member has responded.
     pub status: Option<Status>,
     /// The reason why the status is missing.
@@ -99,6 +104,9 @@ pub struct Status {
     pub peers: Vec<Peer>,
     /// The ids of the peers to which this member has no connection.
     pub disconnected: Vec<String>,
+    /// The names under which this member has added the peers that have not started, by id.
+    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
+    pub added_names: BTreeMap<String, String>,
     /// The names of the initial members that must start before the cluster can be founded.
     pub founders_missing: Vec<String>,
     /// The ids of the peers that last connected with a data directory that was replaced.
@@ -288,10 +296,13 @@ pub struct Quotas {
 }
 
 /// A quota and its usage.
-#[derive(Clone, Copy, Debug, Deserialize, PartialEq, Eq, Serialize)]
+#[derive(Clone, Copy, Debug, Default, Deserialize, PartialEq, Eq, Serialize)]
 pub struct Quota {
     /// The usage.
     pub used: u64,
+    /// The part of the usage that is history, if a compaction frees it as soon as space is short.
+    #[serde(default)]
+    pub reclaimable: u64,
     /// The quota, unless it is disabled.
     pub limit: Option<u64>,
 }
@@ -355,12 +366,23 @@ impl ClusterStatus {
     /// Adds the statuses that only the view of another member has.
     pub fn merge(&mut self, other: Self) {
         for member in other.members.into_iter().filter(|member| member.status.is_some()) {
-            match self.members.iter_mut().find(|known| known.id == member.id) {
+            // A member that has lost its disk may have lost its id too.
+            let is_empty = member.status().is_some_and(Status::has_empty_log);
+            let is_same = |known: &&mut Member| {
+                let shares_url = known.peer_urls.iter().any(|url| member.peer_urls.contains(url));
+                known.id == member.id || (is_empty && shares_url)
+            };
+
+            match self.members.iter_mut().find(is_same) {
                 Some(known) if known.status.is_some() => {}
+                Some(known) if is_empty => {
+                    known.status = member.status;
+                    known.error = None;
+                }
                 Some(known) => *known = member,
                 // A follower may still list a member that was removed.
                 None if member.id == other.collected_by && other.cluster != self.cluster => {
-                    self.members.push(member);
+                    self.members.push(Member { is_unlisted: true, ..member });
                 }
                 None => {}
             }
@@ -384,7 +406,7 @@ impl Member {
     /// Returns whether this member votes in elections and commits.
     #[must_use]
     pub const fn is_voter(&self) -> bool {
-        !self.is_learner && !self.awaits_promotion
+        !self.is_learner && !self.awaits_promotion && !self.is_unlisted
     }
 
     fn as_leader(&self) -> Option<Leader<'_>> {
@@ -394,6 +416,12 @@ impl Member {
 }
 
 impl Status {
+    /// Returns whether the member has started on an empty directory, and has received nothing yet.
+    #[must_use]
+    pub const fn has_empty_log(&self) -> bool {
+        self.is_learner && self.history.is_none() && self.last_index == 0
+    }
+
     /// Returns the reason why the member cannot serve, if this release knows that reason.
     #[must_use]
     pub fn impairment(&self) -> Option<Impairment> {
@@ -431,6 +459,12 @@ impl Quota {
         self.limit.map_or(0, |limit| self.used.saturating_mul(100) / limit.max(1))
     }
 
+    /// Returns the quota without the history that gives way to new data.
+    #[must_use]
+    pub const fn after_compaction(self) -> Self {
+        Self { used: self.used.saturating_sub(self.reclaimable), reclaimable: 0, ..self }
+    }
+
     /// Returns the used share without rounding. A disabled quota has none, which is the least.
     fn share(self) -> Option<f64> {
         self.limit.map(|limit| self.used as f64 / limit.max(1) as f64)
@@ -443,8 +477,9 @@ mod tests {
 
     #[test]
     fn the_fuller_quota_is_found_below_one_percent() {
-        let fuller = Quota { used: 5, limit: Some(1000) };
-        for other in [Quota { used: 9, limit: Some(9000) }, Quota { used: 9, limit: None }] {
+        let fuller = Quota { used: 5, reclaimable: 0, limit: Some(1000) };
+        for limit in [Some(9000), None] {
+            let other = Quota { used: 9, reclaimable: 0, limit };
             assert_eq!(Quotas { memory: fuller, disk: other }.fullest(), fuller);
             assert_eq!(Quotas { memory: other, disk: fuller }.fullest(), fuller);
         }

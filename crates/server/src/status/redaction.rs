@@ -54,7 +54,7 @@ const STATUS: Shape = Shape::Object {
     ],
 };
 
-const QUOTA: Shape = Shape::Object { scalars: &["used", "limit"], nested: &[] };
+const QUOTA: Shape = Shape::Object { scalars: &["used", "reclaimable", "limit"], nested: &[] };
 
 const CAPACITY: Shape =
     Shape::Object { scalars: &["memory", "disk", "free_bytes", "free_bytes_min"], nested: &[] };

@@ -125,7 +125,8 @@ impl Survey {
         let space = member.data.space.current();
         let usage = space.fullest();
         let is_exceeded = space.alarms().iter().any(|(_, cause)| cause != Cause::Operator);
-        let is_short = is_exceeded || usage.quota / 100 * QUOTA_PERCENT_MAX < usage.used();
+        let lasting = usage.used().saturating_sub(super::collect::reclaimable(member, usage));
+        let is_short = is_exceeded || usage.quota / 100 * QUOTA_PERCENT_MAX < lasting;
 
         let is_largest = usage.used() / 2 < survey.usage;
         Self { fills_quota: is_short && is_largest, ..survey }

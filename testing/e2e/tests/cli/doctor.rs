@@ -2,7 +2,7 @@
 
 use quorate_harness::clients::metrics::page_where;
 use quorate_harness::process::run;
-use quorate_harness::{Cluster, ports, wait_for};
+use quorate_harness::{Cluster, Member, ports, wait_for};
 use quorate_proto::etcdserverpb::alarm_request::AlarmAction;
 use quorate_proto::etcdserverpb::maintenance_client::MaintenanceClient;
 use quorate_proto::etcdserverpb::{AlarmRequest, AlarmType};
@@ -155,6 +155,59 @@ fn a_new_cluster_names_the_founder_for_which_it_waits() {
     assert!(doctor.code == Some(1) && doctor.stdout.contains("is waiting for n3."), "{doctor:?}");
     let status = run(&["status", "-w", "table", "--endpoints", &url]);
     assert!(status.stdout.contains("| waiting") && status.stderr.contains("for n3."), "{status:?}");
+}
+
+#[test]
+fn the_members_that_have_lost_their_data_are_named_before_and_after_a_forced_start() {
+    let mut cluster = Cluster::start(3);
+    wait_until_published(&cluster);
+    cluster.members[..2].iter_mut().for_each(Member::kill);
+    for member in &mut cluster.members[..2] {
+        std::fs::remove_dir_all(&member.data_dir).unwrap();
+        member.start();
+    }
+
+    let urls = Vec::from_iter(cluster.members.iter().map(Member::client_url));
+    for url in &urls {
+        wait_for_doctor(url, "No leader: All 3 members respond. n1, n2 have lost their data.");
+    }
+
+    // The first endpoint has no names in its list of members.
+    let all = urls.join(",");
+    for line in ["status", "status --cluster"] {
+        let status = run(&Vec::from_iter(line.split(' ').chain(["--endpoints", &all])));
+        let rows = status.stdout.lines().filter_map(|row| row.strip_prefix("| "));
+        let names = Vec::from_iter(rows.filter_map(|row| row.split(' ').next()));
+        assert_eq!(names, ["MEMBER", "n1", "n2", "n3"], "{status:?}");
+        assert!(status.stderr.contains("keep n3 running"), "{status:?}");
+    }
+
+    let survivor = &mut cluster.members[2];
+    survivor.stop();
+    survivor.flags.push("--force-new-cluster".to_owned());
+    survivor.start();
+    wait_for_doctor(&all, "Degraded: n3 leads");
+
+    let doctor = run(&["doctor", "--endpoints", &all]).stdout;
+    assert!(doctor.contains("n2 has no data, and has not joined the cluster of n3."), "{doctor}");
+    assert!(!doctor.contains("separate clusters"), "{doctor}");
+}
+
+#[test]
+fn a_report_without_a_login_asks_for_one() {
+    let cluster = Cluster::start(1);
+    let url = cluster.members[0].client_url();
+    let at_member = |line: &str| run(&Vec::from_iter(line.split(' ').chain(["--endpoints", &url])));
+    for line in ["user add root:secret", "auth enable"] {
+        assert_eq!(at_member(line).code, Some(0), "{line}");
+    }
+
+    for line in ["get k", "doctor", "events", "top"] {
+        let error = at_member(line).stderr;
+        assert!(error.contains("use --user or a client certificate"), "{line}: {error}");
+    }
+    assert!(at_member("doctor --auth-jwt-token old").stderr.contains("invalid auth token"));
+    assert!(at_member("doctor --user root:secret").stdout.contains("n1 leads"));
 }
 
 #[test]

@@ -36,6 +36,9 @@ Exit status: 0 if the cluster is healthy, even with advice; 3 after a warning; 1
 /// The exit status if there are warnings, but no failure.
 const EXIT_WARNINGS: u8 = 3;
 
+/// The share of a quota from which the history in it is mentioned, in percent.
+const HISTORY_PERCENT_SHOWN: u64 = 2;
+
 /// The checks with their names, in the order of the output.
 const CHECKS: [(Check, &str); 12] = [
     (Check::Quorum, "quorum"),
@@ -259,6 +262,12 @@ fn describe_space(cluster: &ClusterStatus) -> String {
     };
 
     let share = |quota: Quota| match quota.limit {
+        Some(limit)
+            if quota.after_compaction().percent() + HISTORY_PERCENT_SHOWN <= quota.percent() =>
+        {
+            let lasting = quota.after_compaction().percent();
+            format!("{} % of {} ({lasting} % without history)", quota.percent(), size(limit))
+        }
         Some(limit) => format!("{} % of {}", quota.percent(), size(limit)),
         None => size(quota.used),
     };
@@ -277,7 +286,7 @@ mod tests {
 
     /// Returns the output for three members, after a change to the status of each.
     fn output(change: impl Fn(&mut Status)) -> String {
-        let quota = Quota { used: 11, limit: Some(100) };
+        let quota = Quota { used: 11, reclaimable: 0, limit: Some(100) };
         let member = |name: &str| {
             let mut status = Status {
                 name: name.to_owned(),
@@ -319,6 +328,13 @@ mod tests {
 
         assert_eq!(text.matches("Alarm NOSPACE").count(), 2, "{text}");
         assert!(text.contains("quota of disk space. This also applies to n3."), "{text}");
+    }
+
+    #[test]
+    fn a_quota_that_history_fills_passes_with_both_shares() {
+        let quota = Quota { used: 95, reclaimable: 25, limit: Some(100) };
+        let text = output(|status| status.quotas = Some(Quotas { memory: quota, disk: quota }));
+        assert!(text.contains("uses 95 % of 100 B (70 % without history) for stored"), "{text}");
     }
 
     #[test]

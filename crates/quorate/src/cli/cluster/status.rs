@@ -108,8 +108,12 @@ impl Status {
         let mut rows = Rows { states, ..Rows::default() };
         if has_states {
             if is_table {
-                rows.complete(session, &endpoints, self.cluster).await;
-                rows.separate = split.is_some().then_some(responders);
+                rows.responders = responders;
+                rows.is_split = split.is_some();
+                rows.complete(session, &endpoints, cluster.as_ref()).await;
+                if self.cluster {
+                    rows.add_unstarted(cluster.as_ref());
+                }
             }
             Printer { format: Some(format), ..session.printer }.print(&rows)?;
         }
@@ -216,8 +220,10 @@ struct Rows {
     members: Vec<Member>,
     /// The members without a status. They are listed only in a table.
     absent: Vec<Absent>,
-    /// The source of the names if the endpoints belong to separate clusters, which may share ids.
-    separate: Option<Vec<Responder>>,
+    /// The endpoints that have reported their own names.
+    responders: Vec<Responder>,
+    /// True if the endpoints belong to separate clusters, which may share ids.
+    is_split: bool,
 }
 
 /// A row for a member without a status.
@@ -238,7 +244,12 @@ impl Absent {
 
 impl Rows {
     /// Adds the names of the members, and the endpoints that have not responded.
-    async fn complete(&mut self, session: &Session, requested: &[Endpoint], is_cluster: bool) {
+    async fn complete(
+        &mut self,
+        session: &Session,
+        requested: &[Endpoint],
+        cluster: Option<&ClusterStatus>,
+    ) {
         // A failure is tolerable: without the list, the table shows ids instead of names.
         let list = session.client.member_list(MemberListOptions::new().serializable()).await;
         self.members = list.map(|list| list.members).unwrap_or_default();
@@ -246,28 +257,43 @@ impl Rows {
         for endpoint in requested {
             let has_responded = self.states.iter().any(|state| state.endpoint == *endpoint);
             if !has_responded {
-                let name = name_at(&self.members, endpoint).unwrap_or("-").to_owned();
+                let name = name_at(&self.members, endpoint)
+                    .or_else(|| reported_name_at(cluster?, endpoint))
+                    .unwrap_or("-")
+                    .to_owned();
                 let endpoint = endpoint.to_string();
                 self.absent.push(Absent { name, endpoint, reason: "no answer" });
             }
         }
+    }
 
-        // A member that has never started has no client URL, so it is not among the endpoints.
-        if is_cluster {
-            for member in self.members.iter().filter(|member| member.name.is_empty()) {
-                let name = format!("{:x}", member.id);
-                self.absent.push(Absent { name, endpoint: "-".to_owned(), reason: "unstarted" });
+    /// Adds the members that have never started. They have no client URL, and so no endpoint.
+    fn add_unstarted(&mut self, cluster: Option<&ClusterStatus>) {
+        for member in self.members.iter().filter(|member| member.name.is_empty()) {
+            let id = format!("{:x}", member.id);
+            let reported = cluster.and_then(|cluster| cluster.member(&id));
+
+            // A member that has lost its data lists no name at all.
+            let has_started =
+                |known: &report::Member| known.status.is_some() || !known.client_urls.is_empty();
+            let has_row = self.states.iter().any(|state| state.id() == member.id);
+            if has_row || reported.is_some_and(has_started) {
+                continue;
             }
+
+            let name = reported.map_or(id.as_str(), report::Member::name).to_owned();
+            self.absent.push(Absent { name, endpoint: "-".to_owned(), reason: "unstarted" });
         }
     }
 
     /// Returns the name of the member that has sent a status, or else its id.
     fn name_of(&self, state: &State) -> String {
-        let Some(responders) = &self.separate else { return name(&self.members, state.id()) };
-
-        let responder = responders.iter().find(|responder| responder.endpoint == state.endpoint);
+        // The list lacks the names if its sender has lost its data, or has not caught up.
+        let responder = self.responders.iter().find(|known| known.endpoint == state.endpoint);
         let own_name = responder.and_then(|responder| responder.lineage.name.clone());
-        own_name.unwrap_or_else(|| format!("{:x}", state.id()))
+
+        let members = if self.is_split { &[][..] } else { &self.members };
+        own_name.unwrap_or_else(|| name(members, state.id()))
     }
 
     /// Prints the errors and the warnings of the endpoints, for lack of a verdict.
@@ -291,6 +317,14 @@ fn name_at<'a>(members: &'a [Member], endpoint: &Endpoint) -> Option<&'a str> {
     Some(&member.name)
 }
 
+/// Works like [`name_at`], but with the members that the endpoints report together.
+fn reported_name_at<'a>(cluster: &'a ClusterStatus, endpoint: &Endpoint) -> Option<&'a str> {
+    let is_endpoint = |url: &String| url.parse::<Endpoint>().is_ok_and(|own| own == *endpoint);
+    let member =
+        cluster.members.iter().find(|member| member.client_urls.iter().any(is_endpoint))?;
+    Some(member.name())
+}
+
 /// Returns the member's id, if an error of a status is the alarm `NOSPACE`.
 fn member_without_space(error: &str) -> Option<u64> {
     let alarm = AlarmMember::from_status_error(error)?;
@@ -305,11 +339,6 @@ fn describe(error: &str) -> String {
     }
 }
 
-/// Returns the index of the last log entry. An etcd server reports only its commit index.
-fn last_index(state: &State) -> u64 {
-    state.status.quorate_last_index.max(state.status.raft_index)
-}
-
 /// Formats the size of the data, which is unknown until a restarted member has caught up.
 fn data_size(state: &State, format: fn(u64) -> String) -> String {
     if state.status.quorate_is_stale {
@@ -322,7 +351,7 @@ fn data_size(state: &State, format: fn(u64) -> String) -> String {
 fn role(state: &State) -> &'static str {
     if state.is_leader() {
         "leader"
-    } else if state.status.is_learner && state.status.leader == 0 && last_index(state) == 0 {
+    } else if state.status.is_learner && state.status.leader == 0 && state.last_index() == 0 {
         // Before its cluster is founded, a member has neither a vote nor a log.
         "waiting"
     } else if state.status.is_learner {
@@ -348,7 +377,7 @@ fn cells(state: &State) -> [String; 10] {
         state.is_leader().to_string(),
         status.is_learner.to_string(),
         status.raft_term.to_string(),
-        last_index(state).to_string(),
+        state.last_index().to_string(),
         status.raft_applied_index.to_string(),
         errors.join(", "),
     ]
@@ -388,9 +417,9 @@ fn table_cells(state: &State, name: String) -> [String; 8] {
     // An etcd server reports neither a release of quorate nor the term of its last entry.
     let is_etcd = status.quorate_version.is_empty();
     let last_entry = if is_etcd {
-        last_index(state).to_string()
+        state.last_index().to_string()
     } else {
-        format!("{}/{}", status.quorate_last_term, last_index(state))
+        format!("{}/{}", status.quorate_last_term, state.last_index())
     };
     let version = if is_etcd {
         format!("etcd {}", status.version)

@@ -6,11 +6,12 @@
 pub(super) mod split;
 pub(super) mod statuses;
 
+use std::cmp::Reverse;
 use std::time::Duration;
 
 use futures_util::future::join_all;
 use quorate_client::{Client, Endpoint, Error};
-use quorate_server::report::{ClusterStatus, Lineage};
+use quorate_server::report::{ClusterStatus, Lineage, Member};
 use serde::de::DeserializeOwned;
 use tokio::time::timeout;
 
@@ -117,9 +118,13 @@ pub(super) async fn cluster_at_endpoints(client: &Client) -> Result<Survey, Fail
         views.push(view);
     }
 
-    // The view with the newest leader has the current members.
+    // The view with the newest leader has the current members. An empty member knows none.
     let term = |view: &ClusterStatus| view.leader().map(|leader| leader.status.term);
-    views.sort_by_key(|view| std::cmp::Reverse((term(view), view.statuses().count())));
+    let has_log = |view: &ClusterStatus| {
+        let own = view.member(&view.collected_by).and_then(Member::status);
+        own.is_some_and(|status| !status.has_empty_log())
+    };
+    views.sort_by_key(|view| Reverse((term(view), has_log(view), view.statuses().count())));
 
     let mut views = views.into_iter();
     let mut cluster = views.next().unwrap_or_default();

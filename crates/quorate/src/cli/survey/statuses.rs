@@ -138,6 +138,11 @@ impl State {
         self.status.header.map_or(0, |header| header.cluster_id)
     }
 
+    /// Returns the index of the last log entry. An etcd server reports only its commit index.
+    pub(in crate::cli) fn last_index(&self) -> u64 {
+        self.status.quorate_last_index.max(self.status.raft_index)
+    }
+
     pub(in crate::cli) fn is_leader(&self) -> bool {
         self.id() != 0 && self.status.leader == self.id()
     }
@@ -150,6 +155,7 @@ impl State {
         let lineage = Lineage {
             cluster: format!("{:x}", self.cluster_id()),
             history: history.map(|history| format!("{history:016x}")),
+            is_empty: self.status.is_learner && history.is_none() && self.last_index() == 0,
             id: format!("{:x}", self.id()),
             name: None,
             run_id: None,

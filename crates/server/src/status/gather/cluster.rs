@@ -1,5 +1,6 @@
 //! `GET /cluster`: the statuses of all members, collected by this member, and their verdict.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use axum::extract::State;
@@ -59,6 +60,7 @@ async fn collect_all(member: &LocalMember) -> Result<Bytes, ApiError> {
 
     // The calls run concurrently, so that the timeouts of unreachable members do not add up.
     let mut members = join_all(records.into_iter().map(|record| row(member, record))).await;
+    complete_names(&mut members);
     members.sort_unstable_by(|one, other| (&one.name, &one.id).cmp(&(&other.name, &other.id)));
 
     let cluster = ClusterStatus {
@@ -67,6 +69,22 @@ async fn collect_all(member: &LocalMember) -> Result<Bytes, ApiError> {
         members,
     };
     Ok(response::line_of(&Body { verdict: Verdict::of(&cluster), cluster: &cluster }).into())
+}
+
+/// Names the members that this one knows only by their ids. A member that responds knows its own
+/// name. Before its first start, only the member that has added it does.
+fn complete_names(members: &mut [Member]) {
+    let mut names = BTreeMap::new();
+    for status in members.iter().filter_map(Member::status) {
+        names.extend(status.added_names.clone());
+    }
+
+    for member in members.iter_mut().filter(|member| member.name == member.id) {
+        let own_name = member.status().map(|status| status.name.clone());
+        if let Some(name) = own_name.or_else(|| names.remove(&member.id)) {
+            member.name = name;
+        }
+    }
 }
 
 /// Requests the status of one member, which may be this one.
@@ -85,6 +103,7 @@ async fn row(member: &LocalMember, record: MemberRecord) -> Member {
         peer_urls: record.peer_ur_ls,
         is_learner: record.is_learner,
         awaits_promotion: member.awaits_promotion(record.id).await,
+        is_unlisted: false,
         error: status.as_ref().err().cloned(),
         status: status.ok(),
     }

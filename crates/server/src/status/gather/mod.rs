@@ -79,11 +79,18 @@ async fn from_all<T: DeserializeOwned>(
     request: Bytes,
     own: T,
 ) -> Result<Gathered<T>, ApiError> {
-    let ids = member.members().await?.into_iter().map(|record| record.id);
+    let records = member.members().await?;
+    let ids = records.iter().map(|record| record.id);
     let peers: Vec<_> = ids.filter(|id| *id != member.identity.id).map(NodeId::new).collect();
 
     // The calls run concurrently, so that the timeouts of unreachable members do not add up.
     let answers = join_all(peers.iter().map(|id| ask(member, id.value(), request.clone()))).await;
+
+    // A member that has never started has no document that could be missing.
+    let is_unstarted = |id: NodeId| {
+        let mut unnamed = records.iter().filter(|record| record.name.is_empty());
+        member.lifecycle.has_caught_up() && unnamed.any(|record| record.id == id.value())
+    };
 
     let mut documents = vec![(member.identity.name.clone(), own)];
     let mut missing = Vec::new();
@@ -91,6 +98,7 @@ async fn from_all<T: DeserializeOwned>(
         let name = member.data.names.of(id);
         match answer {
             Ok(document) => documents.push((name, document)),
+            Err(_) if is_unstarted(id) => {}
             Err(_) => missing.push(name),
         }
     }

@@ -13,6 +13,8 @@ pub struct Lineage {
     pub cluster: String,
     /// The id of the log's history, unless the member has no data or is an etcd.
     pub history: Option<String>,
+    /// True if the member has no log, and so cannot serve any cluster.
+    pub is_empty: bool,
     /// The member's id.
     pub id: String,
     /// The name that the member gives itself, if the status has it.
@@ -30,6 +32,7 @@ impl Lineage {
         Self {
             cluster: status.cluster.clone(),
             history: status.history.clone(),
+            is_empty: status.has_empty_log(),
             id: member.id.clone(),
             name: Some(status.name.clone()).filter(|name| !name.is_empty()),
             run_id: status.run_id.clone(),
@@ -41,7 +44,9 @@ impl Lineage {
     #[must_use]
     pub fn conflict(&self, other: &Self) -> Option<String> {
         if self.cluster != other.cluster {
-            return Some(format!("their cluster ids are {} and {}", self.cluster, other.cluster));
+            // An empty member has only the id from its settings. The verdict tells it to join.
+            let reason = format!("their cluster ids are {} and {}", self.cluster, other.cluster);
+            return (self.is_empty == other.is_empty).then_some(reason);
         }
 
         if let (Some(own_history), Some(other_history)) = (&self.history, &other.history)
@@ -94,6 +99,7 @@ mod tests {
         let leader = Lineage {
             cluster: "7".into(),
             history: Some("a".into()),
+            is_empty: false,
             id: "1".into(),
             name: Some("n1".into()),
             run_id: Some("f".into()),

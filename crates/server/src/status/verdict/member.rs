@@ -15,8 +15,7 @@ use crate::Volume;
 use crate::member::space::texts::size;
 use crate::status::model::{Alarm, Quota, Quotas, Role, Status, Syncs};
 
-/// The share of a quota that may be used, in percent. The default retention stays below it unless
-/// the live data is large.
+/// The share of a quota that may be used, in percent. History that gives way does not count.
 const QUOTA_PERCENT_MAX: u64 = 90;
 
 /// The number of slow syncs in a minute that never cause a finding.
@@ -148,7 +147,7 @@ fn check_quotas(status: &Status) -> Option<Finding> {
     }
 
     let check = |quota: Quota, resource: &str, remedy: &str| {
-        let limit = quota.limit.filter(|_| quota.percent() >= QUOTA_PERCENT_MAX)?;
+        let limit = quota.limit.filter(|_| is_nearly_used(quota))?;
         let cause = format!(
             "{} uses {} % of its quota of {resource}, which is {}.{}",
             status.name,
@@ -161,6 +160,10 @@ fn check_quotas(status: &Status) -> Option<Finding> {
 
     let memory = check(quotas.memory, "memory", MEMORY_REMEDY);
     memory.or_else(|| check(quotas.disk, "disk space", DISK_REMEDY))
+}
+
+fn is_nearly_used(quota: Quota) -> bool {
+    QUOTA_PERCENT_MAX <= quota.after_compaction().percent()
 }
 
 /// Reports many leases without keys, because neither a deletion nor a compaction frees them.
@@ -184,16 +187,21 @@ fn check_capacity(status: &Status) -> Option<Finding> {
     let capacity = status.capacity.filter(|_| status.shortage.is_none())?;
 
     let check = |quota: Quota, capacity: u64, resource: &str, remedy: &str| {
+        // The history gives way near the quota, which is too late for a much smaller member.
+        let is_much_smaller = Quota { used: capacity, ..quota }.percent() < QUOTA_PERCENT_MAX;
+        let reclaimable = if is_much_smaller { 0 } else { quota.reclaimable };
+        let own = Quota { used: quota.used, reclaimable, limit: Some(capacity) };
+
         // A nearly used quota has its own finding.
-        let percent = Quota { limit: Some(capacity), ..quota }.percent();
-        if percent < QUOTA_PERCENT_MAX || QUOTA_PERCENT_MAX <= quota.percent() {
+        if !is_nearly_used(own) || is_nearly_used(quota) {
             return None;
         }
 
         let cause = format!(
-            "{} has less {resource} than the majority, and uses {percent} % of the {} that it can \
+            "{} has less {resource} than the majority, and uses {} % of the {} that it can \
              hold.{}",
             status.name,
+            own.percent(),
             size(capacity),
             describe_free_space(status),
         );

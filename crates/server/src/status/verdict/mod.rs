@@ -1,14 +1,15 @@
 //! The one decision about a cluster's health (docs/operating/monitoring.md#check-the-cluster).
 //!
 //! [`Verdict::of`] turns the members' statuses into findings. `doctor`, `status`, the dashboard and
-//! the record of events only show them. This file has the checks that compare members, and
-//! `member.rs` has those that need only one status.
+//! the record of events only show them. This file has the checks that compare members,
+//! `quorum.rs` counts the voters, and `member.rs` has the checks that need only one status.
 //!
 //! **Invariant:** a verdict reveals only what its statuses contain. It is computed after their
 //! reduction for the caller.
 
 mod lineage;
 mod member;
+mod quorum;
 #[cfg(test)]
 mod tests;
 
@@ -20,6 +21,7 @@ use serde::Serialize;
 
 pub use self::lineage::Lineage;
 pub(super) use self::member::findings_of;
+use self::quorum::{Quorum, is_heard};
 use super::model::{ClusterStatus, Leader, Member, Status};
 
 /// The number of entries by which a member may be behind.
@@ -126,7 +128,7 @@ impl Verdict {
 
         let mut findings = Vec::from_iter(quorum.finding().filter(|_| !is_split));
         for member in &cluster.members {
-            findings.extend(check_member(cluster, member, leader));
+            findings.extend(check_member(cluster, member, leader, &quorum));
         }
         findings.extend(check_topics(cluster));
         findings.extend(most_current(cluster).and_then(member::check_empty_leases));
@@ -219,154 +221,22 @@ impl fmt::Display for Finding {
     }
 }
 
-/// The voters, and those that help to commit.
-struct Quorum {
-    voters: usize,
-    /// With a leader, the voters that store its entries. Otherwise, those that respond.
-    available: usize,
-    /// The voters that respond, and have their vote.
-    responding: usize,
-    has_leader: bool,
-    /// The initial members for which a new cluster waits.
-    founders_missing: Vec<String>,
-    /// The responding members that another member knows to run on a replaced data directory.
-    replaced: Vec<String>,
-}
-
-impl Quorum {
-    fn of(cluster: &ClusterStatus, leader: Option<Leader<'_>>) -> Self {
-        let voters = || cluster.members.iter().filter(|member| member.is_voter());
-        // A voter that has lost its disk responds, but has no vote.
-        let responds = |voter: &&Member| voter.status().is_some_and(|status| !status.is_learner);
-        let is_available = |voter: &&Member| match leader {
-            Some(leader) => supports(voter, leader),
-            None => responds(voter),
-        };
-
-        // A member that has lost its disk waits for founders too, so all members must agree.
-        let is_new = cluster.statuses().all(|status| !status.founders_missing.is_empty());
-        let founder = cluster.statuses().next().filter(|_| is_new);
-
-        // Only a member with a newer log knows of a replacement, so one report is enough.
-        let is_replaced = |member: &&Member| {
-            member.status.is_some()
-                && cluster.statuses().any(|status| status.replaced_peers.contains(&member.id))
-        };
-        let replaced = cluster.members.iter().filter(is_replaced);
-
-        Self {
-            voters: voters().count(),
-            available: voters().filter(is_available).count(),
-            responding: voters().filter(responds).count(),
-            has_leader: leader.is_some(),
-            founders_missing: founder.map(|own| own.founders_missing.clone()).unwrap_or_default(),
-            replaced: replaced.map(|member| member.name().to_owned()).collect(),
-        }
-    }
-
-    const fn majority(&self) -> usize {
-        self.voters / 2 + 1
-    }
-
-    fn tolerated_failures(&self) -> Option<usize> {
-        self.available.checked_sub(self.majority()).filter(|_| self.has_leader)
-    }
-
-    fn finding(&self) -> Option<Finding> {
-        let Self { voters, available, .. } = *self;
-        let finding =
-            |severity, cause, remedy| Finding::new(Check::Quorum, severity, cause, remedy);
-
-        if !self.founders_missing.is_empty() {
-            let cause = format!("The cluster is waiting for {}.", self.founders_missing.join(", "));
-            let remedy = "Start all initial members; a new or restored cluster needs each of them \
-                          once. To continue without one, see \
-                          docs/recovering/troubleshooting.md#no-leader.";
-            return Some(finding(Severity::Failure, cause, remedy));
-        }
-
-        // This comes before the advice on a lost majority, which would discard the newer data.
-        if !self.has_leader && !self.replaced.is_empty() {
-            let names = self.replaced.join(", ");
-            let cause = format!("A replaced data directory is in use at {names}, and has no vote.");
-            let remedy = "Newer data is in other directories, so delete nothing and force no new \
-                          cluster. Check the mounts of all members; see \
-                          docs/recovering/troubleshooting.md#no-leader.";
-            return Some(finding(Severity::Failure, cause, remedy));
-        }
-
-        let verb = if self.has_leader { "serve" } else { "are reachable" };
-        let count = format!("{available} of {voters} voters {verb}.");
-        if available < self.majority() {
-            // The recovery from a lost majority can lose writes, so it must not be suggested early.
-            let remedy = if self.responding < self.majority() {
-                "Start or repair the others. If they are lost for good, see \
-                 docs/recovering/repair.md#lost-majority."
-            } else {
-                "A majority still runs and has its data. Repair what the other findings name."
-            };
-            return Some(finding(Severity::Failure, count + " That is not a majority.", remedy));
-        }
-        if !self.has_leader {
-            let cause = count + " They have not elected a leader yet.";
-            let remedy = "If this lasts over a few seconds, check the network between the members.";
-            return Some(finding(Severity::Failure, cause, remedy));
-        }
-
-        if available > self.majority() {
-            None
-        } else if available == voters {
-            let cause = count + " One failure stops the cluster.";
-            Some(finding(Severity::Advice, cause, "Grow it to three voters."))
-        } else {
-            let cause = count + " One more failure stops the cluster.";
-            Some(finding(Severity::Warning, cause, "Repair the others now."))
-        }
-    }
-}
-
-/// Returns whether a voter stores the entries of `leader`.
-fn supports(voter: &Member, leader: Leader<'_>) -> bool {
-    let Some(status) = voter.status() else { return is_heard(voter, leader) };
-    if status.is_learner || status.leader.as_ref() != Some(&leader.member.id) {
-        return false;
-    }
-
-    match status.impairment() {
-        None | Some(Impairment::CatchingUp | Impairment::Stalled | Impairment::LacksSpace) => true,
-        // These members store entries, but they are too few.
-        Some(Impairment::CannotCommit) => true,
-        Some(
-            Impairment::DiskFull
-            | Impairment::DiskSlow
-            | Impairment::AwaitingVote
-            | Impairment::NoLeader
-            | Impairment::Stopping
-            | Impairment::Unresponsive,
-        ) => false,
-    }
-}
-
-/// Returns whether `leader` receives the responses of a member.
-fn is_heard(member: &Member, leader: Leader<'_>) -> bool {
-    let Status { peers, disconnected, election_timeout_ms, .. } = leader.status;
-    let Some(peer) = peers.iter().find(|peer| peer.id == member.id) else { return false };
-
-    // A new leader times the silence from its election, so the peer must also have responded.
-    let is_recent = peer.match_index > 0 && peer.silent_ms < election_timeout_ms / 2;
-    is_recent && !disconnected.contains(&member.id)
-}
-
 /// Returns the findings about one member.
 fn check_member(
     cluster: &ClusterStatus,
     member: &Member,
     leader: Option<Leader<'_>>,
+    quorum: &Quorum<'_>,
 ) -> Vec<Finding> {
     let Some(status) = member.status() else {
         return vec![check_silent(cluster, member, leader)];
     };
-    if let Some(finding) = check_same_cluster(cluster, member, status) {
+
+    // Any other finding about such a member would only be a consequence.
+    let root_cause = check_same_cluster(cluster, member, status)
+        .or_else(|| quorum.check_loss(member))
+        .or_else(|| check_left_out(cluster, member, status));
+    if let Some(finding) = root_cause {
         return vec![finding];
     }
 
@@ -410,7 +280,12 @@ fn check_silent(cluster: &ClusterStatus, member: &Member, leader: Option<Leader<
     } else if leader.is_some() && member.client_urls.is_empty() {
         let cause =
             format!("{silent} was added at {}, but has not started.", member.peer_urls.join(","));
-        Finding::new(Check::Members, Severity::Warning, cause, "Start it, or remove it.")
+        Finding::new(
+            Check::Members,
+            Severity::Warning,
+            cause,
+            "Start it, or remove it by that URL.",
+        )
     } else {
         let cause = format!("{silent} does not respond to {collector}{reason}.");
         let remedy = "Start it, or repair its network. Replace it only while a majority serves.";
@@ -430,6 +305,26 @@ fn check_same_cluster(
 
     let reason = Lineage::of(collector, own).conflict(&Lineage::of(member, status))?;
     Some(Finding::of_split(collector.name(), member.name(), &reason).at(member.name()))
+}
+
+/// Reports a member without data that waits for another cluster. A member that has lost its disk
+/// does that after a survivor was forced to become a new cluster.
+fn check_left_out(cluster: &ClusterStatus, member: &Member, status: &Status) -> Option<Finding> {
+    if !status.has_empty_log() {
+        return None;
+    }
+    let is_other_cluster = |other: &&Status| other.cluster != status.cluster;
+    let other = cluster.statuses().filter(is_other_cluster).find(|other| !other.has_empty_log())?;
+
+    let name = member.name();
+    let cause = format!(
+        "{} has no data, and has not joined the cluster of {}.",
+        subject(&[name]),
+        other.name
+    );
+    let remedy = "Stop it, and start it with --join on an empty data directory; see \
+                  docs/recovering/repair.md#lost-majority.";
+    Some(Finding::new(Check::Members, Severity::Warning, cause, remedy).at(name))
 }
 
 /// Reports a member that has another leader, or is far behind this one.
@@ -538,11 +433,12 @@ fn without_repetitions(findings: Vec<Finding>) -> Vec<Finding> {
 }
 
 /// Names the leader, and the members that do not respond.
-fn summarize(cluster: &ClusterStatus, leader: Option<Leader<'_>>, quorum: &Quorum) -> String {
+fn summarize(cluster: &ClusterStatus, leader: Option<Leader<'_>>, quorum: &Quorum<'_>) -> String {
     let silent = cluster.members.iter().filter(|member| member.status.is_none());
     let silent: Vec<_> = silent.map(Member::name).collect();
 
-    let members = match (&silent[..], cluster.members.len()) {
+    let listed = cluster.members.iter().filter(|member| !member.is_unlisted);
+    let members = match (&silent[..], listed.count()) {
         ([], 1) => "The only member responds.".to_owned(),
         ([], count) => format!("All {count} members respond."),
         ([_], _) => format!("{} does not respond.", subject(&silent)),
@@ -553,14 +449,7 @@ fn summarize(cluster: &ClusterStatus, leader: Option<Leader<'_>>, quorum: &Quoru
         Some(Leader { member, status }) => {
             format!("{} leads in term {}. {members}", subject(&[member.name()]), status.term)
         }
-        None if !quorum.founders_missing.is_empty() => format!("{members} The cluster is new."),
-        None if !quorum.replaced.is_empty() => {
-            format!("{members} Not all run on their newest data directory.")
-        }
-        None if quorum.available < quorum.majority() => {
-            format!("{members} Start a majority of the voters.")
-        }
-        None => format!("{members} An election is in progress."),
+        None => format!("{members} {}", quorum.explain_missing_leader()),
     }
 }
 

@@ -28,6 +28,7 @@ fn healthy() -> ClusterStatus {
             id: id.to_owned(),
             name: status.name.clone(),
             client_urls: vec![format!("http://n{id}:2379")],
+            peer_urls: vec![format!("http://n{id}:2380")],
             status: Some(status),
             ..Member::default()
         }
@@ -46,6 +47,39 @@ fn status(cluster: &mut ClusterStatus, number: usize) -> &mut Status {
 fn kill(cluster: &mut ClusterStatus, number: usize) {
     cluster.members[number - 1].status = None;
     status(cluster, 3).disconnected.push(number.to_string());
+}
+
+/// Returns three members without a leader, whose logs end at their numbers.
+fn leaderless() -> ClusterStatus {
+    let mut cluster = healthy();
+    for number in 1..=3 {
+        let status = status(&mut cluster, number);
+        status.role = Role::Candidate;
+        status.leader = None;
+        status.last_index = number as u64;
+    }
+    cluster
+}
+
+/// Restarts a member on an empty data directory.
+fn lose_data(cluster: &mut ClusterStatus, number: usize) {
+    let status = status(cluster, number);
+    let Status { id, name, .. } = status.clone();
+    *status = Status { id, name, is_learner: true, ..Status::default() };
+}
+
+/// Returns the view of a member without data, whose settings give it other ids than it had.
+fn view_of_empty(name: &str) -> ClusterStatus {
+    let id = format!("new {name}");
+    let status = Status { cluster: "b".into(), is_learner: true, ..Status::default() };
+    let member = Member {
+        id: id.clone(),
+        name: name.to_owned(),
+        peer_urls: vec![format!("http://{name}:2380")],
+        status: Some(status),
+        ..Member::default()
+    };
+    ClusterStatus { cluster: "b".into(), collected_by: id, members: vec![member] }
 }
 
 /// Returns the causes of all findings.
@@ -190,6 +224,94 @@ fn the_quorum_follows_the_lost_members() {
 }
 
 #[test]
+fn a_majority_without_data_is_named_with_the_survivor() {
+    let mut cluster = leaderless();
+    lose_data(&mut cluster, 1);
+    lose_data(&mut cluster, 3);
+
+    let verdict = Verdict::of(&cluster);
+    assert_eq!(verdict.summary, "All 3 members respond. n1, n3 have lost their data.");
+    let members = Vec::from_iter(verdict.findings.iter().map(|finding| finding.member.as_deref()));
+    assert_eq!(members, [None, Some("n1"), Some("n3")]);
+
+    let text = verdict.findings[0].to_string();
+    for part in ["n1, n3 have lost", "mount it", "keep n2 running", "repair.md#", "helm.md#"] {
+        assert!(text.contains(part), "{part}: {text}");
+    }
+
+    // The members of a new cluster have never had any data.
+    lose_data(&mut cluster, 2);
+    assert!(!format!("{:?}", Verdict::of(&cluster)).contains("have lost"));
+}
+
+#[test]
+fn a_stopped_voter_is_started_before_a_survivor_continues_alone() {
+    let mut cluster = leaderless();
+    lose_data(&mut cluster, 2);
+    assert!(Verdict::of(&cluster).summary.ends_with("An election is in progress."));
+
+    cluster.members[2].status = None;
+    let verdict = Verdict::of(&cluster);
+    assert_eq!(verdict.summary, "n3 does not respond. n2 has lost its data.");
+    assert!(verdict.findings[0].remedy.starts_with("Start the voters"), "{verdict:?}");
+}
+
+#[test]
+fn a_member_that_has_lost_its_ids_with_its_data_is_found_by_its_url() {
+    let mut cluster = leaderless();
+    cluster.members[1].status = None;
+    cluster.members[2].status = None;
+    cluster.merge(view_of_empty("n2"));
+    cluster.merge(view_of_empty("n3"));
+
+    let verdict = Verdict::of(&cluster);
+    assert_eq!(verdict.summary, "All 3 members respond. n2, n3 have lost their data.");
+    assert!(!verdict.findings.iter().any(Finding::is_split), "{verdict:?}");
+}
+
+#[test]
+fn empty_members_beside_a_forced_survivor_are_neither_voters_nor_a_cluster() {
+    let mut cluster = healthy();
+    cluster.members.drain(..2);
+    cluster.collected_by = "3".into();
+    cluster.merge(view_of_empty("n1"));
+
+    let verdict = Verdict::of(&cluster);
+    assert_eq!(verdict.to_string(), "Degraded: n3 leads in term 4. The only member responds.");
+    assert_eq!(verdict.findings[0].cause, "n1 has no data, and has not joined the cluster of n3.");
+}
+
+#[test]
+fn voters_that_respond_but_are_cut_off_hold_no_election() {
+    let mut cluster = leaderless();
+    status(&mut cluster, 1).disconnected = vec!["2".into(), "3".into()];
+    assert!(Verdict::of(&cluster).summary.ends_with("An election is in progress."));
+
+    status(&mut cluster, 2).disconnected = vec!["3".into()];
+    let verdict = Verdict::of(&cluster);
+    assert_eq!(verdict.summary, "All 3 members respond. Too few of them can reach each other.");
+    assert!(verdict.findings[0].remedy.ends_with("Repair the network between them."));
+}
+
+#[test]
+fn history_that_gives_way_does_not_degrade_the_cluster() {
+    let health = |reclaimable, capacity| {
+        let quota = Quota { used: 950, reclaimable, limit: Some(1000) };
+        let mut cluster = healthy();
+        let status = status(&mut cluster, 2);
+        status.quotas = Some(Quotas { memory: quota, disk: quota });
+        status.capacity =
+            Some(Capacity { memory: capacity, disk: 1000, free_bytes: None, free_bytes_min: 0 });
+        Verdict::of(&cluster).health
+    };
+
+    assert_eq!(health(51, 1000), Health::Healthy);
+    assert_eq!(health(50, 1000), Health::Degraded, "the live data is at 90 %");
+    assert_eq!(health(200, 990), Health::Healthy, "equal members differ a little");
+    assert_eq!(health(900, 899), Health::Degraded, "no compaction comes in time for this member");
+}
+
+#[test]
 fn a_replaced_directory_is_named_instead_of_a_lost_majority() {
     let mut cluster = healthy();
     status(&mut cluster, 2).replaced_peers.push("1".into());
@@ -255,8 +377,8 @@ fn a_missing_backup_url_is_a_failure_only_on_the_leader() {
 
 #[test]
 fn a_quota_warns_until_its_alarm_replaces_the_warning() {
-    let memory = Quota { used: 970, limit: Some(1000) };
-    let quotas = Some(Quotas { memory, disk: Quota { used: 970, limit: None } });
+    let memory = Quota { used: 970, reclaimable: 0, limit: Some(1000) };
+    let quotas = Some(Quotas { memory, disk: Quota { limit: None, ..memory } });
     assert_eq!(finding_at_n2(|status| status.quotas = quotas), (Check::Quota, Severity::Warning));
 
     let mut cluster = healthy();
@@ -291,7 +413,7 @@ fn many_leases_without_keys_are_counted_once() {
 
 #[test]
 fn a_member_with_little_space_is_named_with_its_free_bytes() {
-    let quota = Quota { used: 95_000_000, limit: Some(1_000_000_000) };
+    let quota = Quota { used: 95_000_000, reclaimable: 0, limit: Some(1_000_000_000) };
     let quotas = Some(Quotas { memory: Quota { used: 0, ..quota }, disk: quota });
     let ample =
         Capacity { memory: 1 << 30, disk: 1 << 30, free_bytes: Some(7_000_000), free_bytes_min: 0 };
@@ -348,7 +470,9 @@ fn another_view_completes_the_statuses_and_reveals_a_separate_cluster() {
 /// A banner is the summary, followed by a finding.
 #[test]
 fn no_banner_repeats_a_sentence() {
-    let changes: [fn(&mut Option<Status>); 7] = [
+    let changes: [fn(&mut Option<Status>); 9] = [
+        |status| *status = Some(Status { is_learner: true, ..Status::default() }),
+        |status| status.as_mut().unwrap().disconnected = vec!["2".into(), "3".into()],
         |_| {},
         |status| *status = None,
         |status| status.as_mut().unwrap().role = Role::Candidate,
