@@ -107,10 +107,16 @@ impl LocalCluster {
         self.had_users = has_users || (is_behind && self.had_users);
         self.stopped_index_max = self.stopped_index_max.max(applied_index);
 
+        let name = self.members[position].name.clone();
+
         // The member moves to the end, so that the others keep the positions of their servers.
         self.members[position..].rotate_left(1);
         let server = self.servers.remove(position);
         self.connect_dashboard();
+
+        for other in &self.servers {
+            other.record_stop_of(&name);
+        }
         stop(vec![server]).await
     }
 }

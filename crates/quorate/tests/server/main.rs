@@ -14,6 +14,7 @@ mod gateway;
 mod hostile_clients;
 mod limits;
 mod metrics;
+mod past;
 mod priorities;
 mod queue;
 mod recovery;

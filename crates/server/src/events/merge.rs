@@ -1,17 +1,18 @@
 //! The events of a cluster, which are merged from the records of its members.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
+use super::absences::Absences;
 use super::{Circumstance, EventKind, Observation, ROOT_CREATED};
 
 /// The time within which equal observations of different members are one event. Members notice a
 /// silent peer at different times, because only the leader expects regular messages.
 const MERGE_WINDOW_MS: u64 = 10_000;
 
-/// The longest time between a member's stop and the beginning of its outage.
+/// The largest difference between the times that two members give to the end of a third one.
 const STOP_WINDOW_MS: u64 = 2000;
 
 /// The time without a leader from which an election is a fault.
@@ -24,6 +25,11 @@ pub struct Events {
     pub events: Vec<Event>,
     /// The names of the members whose records were unavailable.
     pub missing: Vec<String>,
+    /// The number of older events that the request's limit has left out.
+    #[serde(default)]
+    pub omitted: usize,
+    /// The time before which events may be missing, because a member's record is full.
+    pub discarded_before_ms: Option<u64>,
 }
 
 /// An event in the cluster.
@@ -41,6 +47,9 @@ pub struct Event {
     pub text: String,
     /// The length of the period that it ends. A pause begins its period instead.
     pub duration_ms: Option<u64>,
+    /// True if the period may have been longer than `duration_ms`.
+    #[serde(default)]
+    pub is_minimum: bool,
     /// The names of the members that have recorded it.
     pub observers: Vec<String>,
 }
@@ -50,13 +59,20 @@ struct Group<'a> {
     first: &'a Observation,
     /// The observers, each with the duration that it has measured.
     observers: Vec<(&'a str, Option<u64>)>,
-    /// For an election, the times since which its restarted observers have known no leader.
-    absences_ms: Vec<u64>,
+}
+
+/// The length of an event's period.
+#[derive(Clone, Copy)]
+struct Length {
+    millis: u64,
+    is_minimum: bool,
 }
 
 /// Combines the observations, each with its observer, into events in the order of their times.
-/// `members` is the size of the cluster, including the members whose records are missing.
-pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>, members: usize) -> Vec<Event> {
+pub(crate) fn merge(
+    mut observations: Vec<(&str, &Observation)>,
+    absences: &Absences,
+) -> Vec<Event> {
     observations.sort_by_key(|(_, observation)| observation.at_ms);
 
     let is_naming = |(_, observation): &mut (&str, &Observation)| {
@@ -67,10 +83,7 @@ pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>, members: usize)
 
     let mut groups: Vec<Group<'_>> = Vec::new();
     let mut elections = BTreeSet::new();
-    let mut absences = Absences::default();
     for (observer, observation) in observations {
-        let absence_ms = absences.update(observer, observation);
-
         let is_recent =
             |group: &&mut Group<'_>| observation.at_ms - group.first.at_ms <= MERGE_WINDOW_MS;
         let mut recent = groups.iter_mut().rev().take_while(is_recent);
@@ -78,7 +91,6 @@ pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>, members: usize)
         let measurement = (observer, observation.duration_ms);
         if let Some(group) = recent.find(|group| group.accepts(observer, observation)) {
             group.observers.push(measurement);
-            group.absences_ms.extend(absence_ms);
             continue;
         }
 
@@ -86,8 +98,7 @@ pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>, members: usize)
         let is_known_election =
             observation.kind == EventKind::Leader && !elections.insert(&observation.subject);
         if !is_known_election {
-            let absences_ms = Vec::from_iter(absence_ms);
-            groups.push(Group { first: observation, observers: vec![measurement], absences_ms });
+            groups.push(Group { first: observation, observers: vec![measurement] });
         }
     }
 
@@ -100,7 +111,8 @@ pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>, members: usize)
         }
 
         let has_lost_disk = has_lost_disk(group.first, earlier);
-        let mut event = group.into_event(members);
+        let length = group.length(earlier, absences);
+        let mut event = group.into_event(length);
         if has_lost_disk {
             event.is_problem = true;
             event.text +=
@@ -110,27 +122,6 @@ pub(crate) fn merge(mut observations: Vec<(&str, &Observation)>, members: usize)
         events.push(event);
     }
     events
-}
-
-/// The members that have restarted and seen no leader yet, each with the time when it went down.
-#[derive(Default)]
-struct Absences<'a> {
-    since_ms: BTreeMap<&'a str, u64>,
-}
-
-impl<'a> Absences<'a> {
-    /// Takes a member's next observation. If that ends its absence, returns when that began.
-    fn update(&mut self, observer: &'a str, observation: &Observation) -> Option<u64> {
-        if observation.kind == EventKind::Leader {
-            return self.since_ms.remove(observer);
-        }
-
-        if observation.kind == EventKind::Started {
-            let down_at_ms = observation.at_ms.saturating_sub(observation.duration_ms?);
-            self.since_ms.entry(observer).or_insert(down_at_ms);
-        }
-        None
-    }
 }
 
 /// Replaces the id of a member that has not started by the name with which it was added.
@@ -148,14 +139,37 @@ fn is_planned_outage(
     earlier: &[&Observation],
     later: &[&Observation],
 ) -> bool {
-    // The two times come from different members, and either may be the earlier one.
-    let is_near = |other: &&&Observation| other.at_ms.abs_diff(event.at_ms) <= STOP_WINDOW_MS;
-    let mut near = earlier.iter().rev().take_while(is_near).chain(later.iter().take_while(is_near));
+    if event.kind != EventKind::Unreachable {
+        return false;
+    }
 
-    event.kind == EventKind::Unreachable
-        && near.any(|other| {
-            other.kind == EventKind::Stopped && other.member == event.member && !other.is_problem()
-        })
+    let is_same_member = |other: &&&Observation| other.member == event.member;
+    let is_planned_stop =
+        |other: &&Observation| other.kind == EventKind::Stopped && !other.is_problem();
+
+    let is_change = |other: &&&Observation| {
+        matches!(other.kind, EventKind::Started | EventKind::Stopped | EventKind::Reachable)
+    };
+    let last_change = earlier.iter().filter(is_same_member).rfind(is_change);
+
+    // The two times come from different members, so the stop may seem to be the later one.
+    let near = later.iter().take_while(|other| other.at_ms - event.at_ms <= STOP_WINDOW_MS);
+    last_change.is_some_and(is_planned_stop) || near.filter(is_same_member).any(is_planned_stop)
+}
+
+/// Returns whether the fault that `end` ends was recorded before its last `duration_ms`. Its
+/// observer has then restarted, or noticed it late. `kind` is that of the fault's beginning.
+fn has_begun_earlier(
+    end: &Observation,
+    kind: EventKind,
+    duration_ms: u64,
+    earlier: &[&Observation],
+) -> bool {
+    let noticed_ms = end.at_ms.saturating_sub(duration_ms).saturating_sub(STOP_WINDOW_MS);
+
+    let of_member = earlier.iter().rev().filter(|other| other.member == end.member);
+    let mut since_last_end = of_member.take_while(|other| other.kind != end.kind);
+    since_last_end.any(|other| other.kind == kind && other.at_ms < noticed_ms)
 }
 
 /// Returns whether an event is the start without data of a member that had some.
@@ -185,37 +199,38 @@ impl Group<'_> {
         is_equal && !is_from_client && self.observers.iter().all(|(own, _)| *own != observer)
     }
 
-    /// Returns the duration that the best informed observer has measured.
-    fn duration_ms(&self) -> Option<u64> {
+    /// Returns the length of the event's period, if it has one and the records prove it.
+    fn length(&self, earlier: &[&Observation], absences: &Absences) -> Option<Length> {
+        let Observation { kind, at_ms, .. } = *self.first;
+        if kind == EventKind::Leader {
+            let beginning = absences.outage_until(at_ms)?;
+            let millis = at_ms - beginning.at_ms;
+            return Some(Length { millis, is_minimum: beginning.may_be_earlier });
+        }
+
         // A follower notices an outage only once it needs that peer, which can be much later.
-        if self.first.kind == EventKind::Reachable {
-            return self.observers.iter().filter_map(|(_, duration_ms)| *duration_ms).max();
-        }
+        let millis = self.observers.iter().filter_map(|(_, duration_ms)| *duration_ms).max()?;
+        let has_begun_earlier = |kind| has_begun_earlier(self.first, kind, millis, earlier);
 
-        // A voter that was cut off has waited longer for the new leader than the cluster has.
-        let concerned = self.first.member.as_deref();
-        let own = self.observers.iter().find(|(observer, _)| Some(*observer) == concerned);
-
-        // A winner that has just started has measured nothing. Later observers were themselves
-        // delayed.
-        let first = self.observers.iter().find_map(|(_, duration_ms)| *duration_ms);
-        own.and_then(|(_, duration_ms)| *duration_ms).or(first)
+        let is_minimum = match kind {
+            EventKind::Reachable => has_begun_earlier(EventKind::Unreachable),
+            EventKind::Recovered => has_begun_earlier(EventKind::Problem),
+            EventKind::NoLeader | EventKind::Paused => true,
+            EventKind::Leader
+            | EventKind::Unreachable
+            | EventKind::Started
+            | EventKind::Stopped
+            | EventKind::Problem
+            | EventKind::Member
+            | EventKind::Version
+            | EventKind::User
+            | EventKind::Other => false,
+        };
+        Some(Length { millis, is_minimum })
     }
 
-    /// Returns the outage before an election that a restarted majority has observed. No member
-    /// ran to measure it, but it began at the latest when the last of them went down.
-    fn outage_ms(&self, members: usize) -> Option<u64> {
-        let restarted = self.absences_ms.len();
-        if restarted < self.observers.len() || 2 * restarted <= members {
-            return None;
-        }
-
-        let begun_at_ms = self.absences_ms.iter().max()?;
-        Some(self.first.at_ms.saturating_sub(*begun_at_ms))
-    }
-
-    fn into_event(mut self, members: usize) -> Event {
-        let duration_ms = self.outage_ms(members).or(self.duration_ms());
+    fn into_event(mut self, length: Option<Length>) -> Event {
+        let duration_ms = length.map(|length| length.millis);
         self.observers.sort_unstable();
         let observers: Vec<_> = self.observers.iter().map(|(name, _)| (*name).to_owned()).collect();
         let is_stall = self.first.kind == EventKind::Leader && duration_ms >= Some(STALL_MIN_MS);
@@ -225,20 +240,21 @@ impl Group<'_> {
             kind: self.first.kind,
             is_problem: is_stall || self.first.is_problem(),
             member: self.first.member.clone(),
-            text: describe(self.first, &observers, duration_ms),
+            text: describe(self.first, &observers, length),
             duration_ms,
+            is_minimum: length.is_some_and(|length| length.is_minimum),
             observers,
         }
     }
 }
 
 /// Returns the text of an event.
-fn describe(event: &Observation, observers: &[String], duration_ms: Option<u64>) -> String {
+fn describe(event: &Observation, observers: &[String], length: Option<Length>) -> String {
     let member = event.member.as_deref().unwrap_or("A member");
     let subject = &event.subject;
     let verb = if observers.len() == 1 { "has" } else { "have" };
     let observers = observers.join(", ");
-    let duration = duration_ms.map(format_duration);
+    let duration = length.map(format_length);
     let length = duration.as_deref().unwrap_or("an unknown time");
 
     match event.kind {
@@ -250,8 +266,7 @@ fn describe(event: &Observation, observers: &[String], duration_ms: Option<u64>)
         EventKind::Unreachable => format!("{member} does not respond to {observers}."),
         EventKind::Reachable => format!("{member} responds to {observers} again, after {length}."),
         EventKind::Paused => format!(
-            "{member} did not run for at least {length}; its process was frozen, or its host was \
-             overloaded."
+            "{member} did not run for {length}; its process was frozen, or its host was overloaded."
         ),
         EventKind::Recovered => format!("Resolved after {length}: {subject}"),
         EventKind::Started | EventKind::Stopped | EventKind::Member => {
@@ -261,6 +276,11 @@ fn describe(event: &Observation, observers: &[String], duration_ms: Option<u64>)
             subject.clone()
         }
     }
+}
+
+fn format_length(Length { millis, is_minimum }: Length) -> String {
+    let qualifier = if is_minimum { "at least " } else { "" };
+    format!("{qualifier}{}", format_duration(millis))
 }
 
 /// Formats a duration with about two digits: `36 ms`, `1.8 s`, `2m 5s`.
@@ -288,36 +308,48 @@ mod tests {
     }
 
     fn texts(records: &[(&str, Observation)]) -> Vec<String> {
+        let mut absences = Absences::new(3);
+        for name in ["n1", "n2", "n3"] {
+            let own = records.iter().filter(|(observer, _)| *observer == name);
+            absences.add(name, &Vec::from_iter(own.map(|(_, event)| event.clone())));
+        }
+
         let observations = records.iter().map(|(observer, event)| (*observer, event)).collect();
-        merge(observations, 3).into_iter().map(|event| event.text).collect()
+        merge(observations, &absences).into_iter().map(|event| event.text).collect()
     }
 
     #[test]
-    fn an_election_appears_once_with_the_gap_that_its_winner_has_measured() {
+    fn an_election_appears_once_with_the_outage_that_a_majority_proves() {
         let election = |at_ms, gap_ms| at(at_ms, EventKind::Leader, "n2", "term 5", gap_ms);
-        let records = [
-            ("n3", election(1000, 9000)),
-            ("n2", election(1001, 1760)),
-            ("n1", election(90_000, 0)),
-        ];
+        let winner = ("n2", election(30_000, 22_000));
+        let voter = ("n3", election(30_001, 1760));
+        let late = ("n1", election(90_000, 0));
 
-        assert_eq!(texts(&records), ["n2 leads in term 5, after 1.8 s without a leader."]);
+        let all = [winner.clone(), voter.clone(), late];
+        assert_eq!(texts(&all), ["n2 leads in term 5, after 1.8 s without a leader."]);
+        assert_eq!(texts(std::slice::from_ref(&winner)), ["n2 leads in term 5."]);
 
-        let after_restart = [("n3", election(1000, 9000)), ("n2", election(1001, 0))];
-        assert_eq!(texts(&after_restart), ["n2 leads in term 5, after 9.0 s without a leader."]);
+        let restarted = [winner, ("n3", at(28_000, EventKind::Started, "n3", "", 0)), voter];
+        let text = texts(&restarted).pop().unwrap();
+        assert_eq!(text, "n2 leads in term 5, after at least 1.8 s without a leader.");
     }
 
     #[test]
-    fn an_outage_of_all_members_lasts_from_the_end_of_the_last_one() {
-        let start = |name, down_ms| (name, at(90_000, EventKind::Started, name, "", down_ms));
-        let election = |name| (name, at(90_500, EventKind::Leader, "n2", "term 5", 0));
-        let last = |records: &[_]| texts(records).pop().unwrap();
+    fn a_fault_that_was_recorded_before_its_measurement_has_only_a_minimum() {
+        for (beginning, end) in [
+            (EventKind::Unreachable, EventKind::Reachable),
+            (EventKind::Problem, EventKind::Recovered),
+        ] {
+            let begun = |at_ms| ("n1", at(at_ms, beginning, "n3", "", 0));
+            let ended = |at_ms| ("n1", at(at_ms, end, "n3", "", 9000));
+            let last = |records: &[_]| texts(records).pop().unwrap();
 
-        let all = [start("n1", 60_000), start("n2", 30_000), election("n1"), election("n2")];
-        assert_eq!(last(&all), "n2 leads in term 5, after 30.5 s without a leader.");
+            let text = last(&[begun(1000), begun(81_000), ended(90_000)]);
+            assert!(text.contains("after at least 9.0 s"), "{text}");
 
-        // The others may have had this leader all the time.
-        assert_eq!(last(&[start("n1", 60_000), election("n1")]), "n2 leads in term 5.");
+            let text = last(&[begun(1000), ended(10_000), begun(81_000), ended(90_000)]);
+            assert!(text.contains("after 9.0 s"), "{text}");
+        }
     }
 
     #[test]
@@ -333,7 +365,10 @@ mod tests {
         let lost = at(9000, EventKind::Unreachable, "n3", "", 0);
 
         assert_eq!(texts(&[("n1", lost.clone()), ("n3", stop(9300))]), ["n3 has stopped."]);
-        assert_eq!(texts(&[("n1", lost), ("n3", stop(1000))]).len(), 2);
+        assert_eq!(texts(&[("n1", lost.clone()), ("n3", stop(1000))]), ["n3 has stopped."]);
+
+        let start = at(2000, EventKind::Started, "n3", "", 0);
+        assert_eq!(texts(&[("n1", lost), ("n3", stop(1000)), ("n3", start)]).len(), 3);
     }
 
     #[test]
@@ -384,7 +419,7 @@ mod tests {
             "n3 responds to n1, n2 again, after 2.0 s.",
             "n3 does not respond to n1.",
             "n3 does not respond to n2.",
-            "n3 responds to n2 again, after 2m 5s.",
+            "n3 responds to n2 again, after at least 2m 5s.",
         ];
         assert_eq!(texts(&records), expected);
     }

@@ -7,6 +7,7 @@
 //! - The file is a diagnostic. A member starts and serves even if it is damaged or unwritable.
 //! - The file's modification time is the last second in which the member ran, even after a kill.
 
+pub(crate) mod absences;
 pub(crate) mod merge;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -44,6 +45,9 @@ pub(crate) struct Observation {
     pub(crate) circumstance: Option<Circumstance>,
     /// The length of the period that the event ends.
     pub(crate) duration_ms: Option<u64>,
+    /// For a leader, the number of voters at that time. Release 0.5 omits and ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) voters: Option<usize>,
     /// True while `at_ms` is the time of this host's clock.
     #[serde(skip)]
     pub(crate) has_local_time: bool,
@@ -116,6 +120,7 @@ impl Observation {
             subject: subject.into(),
             circumstance: None,
             duration_ms: None,
+            voters: None,
             has_local_time: false,
         }
     }
@@ -138,6 +143,11 @@ impl Observation {
             | EventKind::User
             | EventKind::Other => false,
         }
+    }
+
+    /// Returns the beginning of the period that the event ends.
+    fn period_start_ms(&self) -> Option<u64> {
+        Some(self.at_ms.saturating_sub(self.duration_ms?))
     }
 
     pub(crate) fn with(self, circumstance: Circumstance) -> Self {
@@ -249,12 +259,33 @@ impl EventLog {
     }
 }
 
-fn remove_oldest_of_largest_kind(events: &mut VecDeque<Observation>) {
-    let mut counts = BTreeMap::<EventKind, usize>::new();
-    for event in &*events {
-        *counts.entry(event.kind).or_default() += 1;
+/// Returns the time before which a member may have discarded events, if its record is full.
+pub(crate) fn discarded_before_ms(record: &[Observation]) -> Option<u64> {
+    if record.len() < EVENTS_MAX {
+        return None;
     }
 
+    // Only the largest kind loses an event, so each kind that has lost one is about that large.
+    let counts = count_kinds(record);
+    let count_max = counts.values().copied().max()?;
+    let shortened = counts.into_iter().filter(|(_, count)| count + 1 >= count_max);
+
+    let oldest = shortened.filter_map(|(kind, _)| record.iter().find(|event| event.kind == kind));
+    oldest.map(|event| event.at_ms).max()
+}
+
+fn count_kinds<'a>(
+    events: impl IntoIterator<Item = &'a Observation>,
+) -> BTreeMap<EventKind, usize> {
+    let mut counts = BTreeMap::new();
+    for event in events {
+        *counts.entry(event.kind).or_default() += 1;
+    }
+    counts
+}
+
+fn remove_oldest_of_largest_kind(events: &mut VecDeque<Observation>) {
+    let counts = count_kinds(&*events);
     let largest = counts.into_iter().max_by_key(|(_, count)| *count).map(|(kind, _)| kind);
     if let Some(oldest) = events.iter().position(|event| Some(event.kind) == largest) {
         events.remove(oldest);
@@ -312,6 +343,9 @@ mod tests {
         let events = log.all();
         assert_eq!(events.len(), EVENTS_MAX);
         assert_eq!(events[..2], [event(EventKind::Leader, 0), event(EventKind::User, 3)]);
+
+        assert_eq!(discarded_before_ms(&events), Some(3));
+        assert_eq!(discarded_before_ms(&events[1..]), None);
     }
 
     #[test]

@@ -34,10 +34,6 @@ pub(crate) struct Point {
     pub(crate) space: Option<Space>,
     /// The voters that the cluster could lose, if this member has led.
     pub(crate) tolerated_failures: Option<i8>,
-    /// This member's estimate of that number, if it has followed. It misses a frozen follower.
-    pub(crate) tolerated_estimate: Option<i8>,
-    /// True if this member had no leader at some time.
-    pub(crate) lacked_leader: bool,
     /// The time since the archive last had all writes, if this member has uploaded.
     pub(crate) backup_age_ms: Option<u64>,
 }
@@ -62,14 +58,10 @@ impl Point {
         self.requests = self.requests.saturating_add(other.requests);
         self.p99_us = self.p99_us.max(other.p99_us);
         self.space = self.space.into_iter().chain(other.space).reduce(Space::fuller);
-        self.lacked_leader |= other.lacked_leader;
         self.backup_age_ms = self.backup_age_ms.max(other.backup_age_ms);
 
         let tolerances = self.tolerated_failures.into_iter().chain(other.tolerated_failures);
         self.tolerated_failures = tolerances.min();
-
-        let estimates = self.tolerated_estimate.into_iter().chain(other.tolerated_estimate);
-        self.tolerated_estimate = estimates.min();
     }
 }
 
@@ -121,8 +113,6 @@ struct State {
     before: Buckets,
     /// The durations of the last sample.
     latest: Buckets,
-    /// The beginning of an outage that has ended since the last sample.
-    outage_since_ms: Option<u64>,
 }
 
 impl Figures {
@@ -148,17 +138,6 @@ impl Figures {
         let p99 = durations.p99_since(&state.before);
         point.p99_us = p99.map(|p99| u32::try_from(p99.as_micros()).unwrap_or(u32::MAX));
         state.latest = durations;
-
-        if let Some(since_ms) = state.outage_since_ms.take() {
-            let recent = state.points.iter_mut().rev();
-            let affected = recent.take_while(|point| point.at_ms + STEP_MS > since_ms);
-            affected.for_each(|point| point.lacked_leader = true);
-        }
-    }
-
-    /// Notes that this member has had no leader from `since_ms` until now.
-    pub(crate) fn on_outage(&self, since_ms: u64) {
-        self.state.lock().outage_since_ms.get_or_insert(since_ms);
     }
 
     /// Returns the points from `since_ms`, combined into steps of `step_ms`.
@@ -205,20 +184,6 @@ mod tests {
         let expected = [(0, 100, Some(50_000)), (10, 100, Some(1000)), (20, 0, None)];
         assert_eq!(requests(&figures, STEP_MS), expected);
         assert_eq!(requests(&figures, 2 * STEP_MS), [(0, 200, Some(50_000)), (20, 0, None)]);
-    }
-
-    #[test]
-    fn an_outage_between_two_samples_marks_its_points() {
-        let figures = Figures::default();
-        figures.add(sample(9, 0, 0));
-        figures.add(sample(19, 0, 0));
-        figures.on_outage(19_500);
-        figures.add(sample(21, 0, 0));
-        figures.add(sample(30, 0, 0));
-
-        let points = figures.points(0, STEP_MS);
-        let outages: Vec<_> = points.iter().map(|point| point.lacked_leader).collect();
-        assert_eq!(outages, [false, true, true, false]);
     }
 
     #[test]

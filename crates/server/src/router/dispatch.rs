@@ -253,6 +253,11 @@ impl Router {
         let slow_log = &self.member.telemetry.slow_log;
         let trace = measurements.begin_trace(slow_log, &request, arrival.source.address);
 
+        // The dashboard's own files and logins must not appear among the requests in its charts.
+        if found.class() == Class::Operator {
+            measurements.discard_trace();
+        }
+
         let unchecked = Unchecked { found, arrival, measurements };
         Box::pin(async move {
             let response = super::http::serve(&self.cors, &self.shared, unchecked, request).await;

@@ -381,6 +381,12 @@ impl Server {
         self.member.node.set_isolated(is_isolated);
     }
 
+    /// Records that the member `name` stops on request, so that its silence is no fault in the
+    /// events. That member's own record is unavailable until its next start.
+    pub fn record_stop_of(&self, name: &str) {
+        recorder::record_stop_of(&self.member, name);
+    }
+
     /// Shuts down cleanly.
     pub async fn stop(mut self) -> Halted {
         let halted = self.member.node.stop().await;

@@ -10,7 +10,7 @@ use crate::cli::failure::Failure;
 use crate::cli::output::Outcome;
 use crate::cli::session::Session;
 use crate::cli::survey;
-use crate::output::note;
+use crate::output::warn;
 
 const EXAMPLES: &str = "\
 Examples:
@@ -47,32 +47,92 @@ impl ShowEvents {
 
         // During a partition, an endpoint knows only the records of its own side.
         let best = views.into_iter().min_by_key(|view| view.missing.len());
-        let Some(Events { mut events, missing }) = best else { return Ok(()) };
+        let Some(mut view) = best else { return Ok(()) };
 
-        if let Some(since) = self.since.and_then(|since| SystemTime::now().checked_sub(since)) {
-            events.retain(|event| time_of(event) >= since);
+        let since = self.since.and_then(|since| SystemTime::now().checked_sub(since));
+        if let Some(since) = since {
+            keep_since(&mut view, since);
         }
 
-        let lines: Vec<_> = events.iter().map(line).collect();
-        session.print(
-            &Outcome::new(None, lines).field("events", &events).field("missing", &missing),
-        )?;
+        let lines: Vec<_> = view.events.iter().map(line).collect();
+        let outcome = Outcome::new(None, lines)
+            .field("events", &view.events)
+            .field("missing", &view.missing)
+            .field("omitted", view.omitted)
+            .field("discarded_before_ms", view.discarded_before_ms);
+        session.print(&outcome)?;
 
-        if !missing.is_empty() {
-            note(&format!(
-                "Warning: the events that only {} recorded are missing",
-                missing.join(", ")
-            ));
+        for gap in gaps(&view) {
+            warn(&gap);
         }
         Ok(())
     }
 }
 
-fn time_of(event: &Event) -> SystemTime {
-    UNIX_EPOCH + Duration::from_millis(event.at_ms.min(TIME_MAX_MS))
+/// Removes the events before `since`, and the gaps that lie before it.
+fn keep_since(view: &mut Events, since: SystemTime) {
+    // The omitted events are older than all others.
+    if view.events.first().is_some_and(|oldest| time_of(oldest.at_ms) < since) {
+        view.omitted = 0;
+    }
+
+    view.events.retain(|event| time_of(event.at_ms) >= since);
+    view.discarded_before_ms.take_if(|before_ms| time_of(*before_ms) < since);
+}
+
+/// Describes the events that a list lacks.
+fn gaps(view: &Events) -> Vec<String> {
+    let mut gaps = Vec::new();
+    if !view.missing.is_empty() {
+        let names = view.missing.join(", ");
+        gaps.push(format!("the events that only {names} recorded are missing"));
+    }
+
+    if view.omitted > 0 {
+        let all = view.events.len().saturating_add(view.omitted);
+        gaps.push(format!("the list is cut; use --limit {all} to include the older events"));
+    } else if let Some(before_ms) = view.discarded_before_ms {
+        let time = humantime::format_rfc3339_millis(time_of(before_ms));
+        gaps.push(format!(
+            "events before {time} may be missing, because a member keeps only 1,000"
+        ));
+    }
+    gaps
+}
+
+fn time_of(at_ms: u64) -> SystemTime {
+    UNIX_EPOCH + Duration::from_millis(at_ms.min(TIME_MAX_MS))
 }
 
 fn line(event: &Event) -> String {
     let mark = if event.is_problem { '!' } else { ' ' };
-    format!("{} {mark} {}", humantime::format_rfc3339_millis(time_of(event)), event.text)
+    format!("{} {mark} {}", humantime::format_rfc3339_millis(time_of(event.at_ms)), event.text)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns the gaps since `since_ms` in a list whose only event is at 5,000 ms.
+    fn gaps_since(since_ms: u64, omitted: usize, discarded_before_ms: Option<u64>) -> String {
+        let event = json!({
+            "at_ms": 5000, "kind": "leader", "is_problem": false, "text": "", "observers": [],
+        });
+        let events = vec![serde_json::from_value(event).unwrap()];
+
+        let mut view = Events { events, missing: Vec::new(), omitted, discarded_before_ms };
+        keep_since(&mut view, time_of(since_ms));
+        gaps(&view).concat()
+    }
+
+    #[test]
+    fn a_list_is_cut_only_if_its_period_may_have_more_events() {
+        assert!(gaps_since(4000, 44, None).contains("the list is cut; use --limit 45"));
+        assert!(gaps_since(2000, 0, Some(3000)).contains("before 1970-01-01T00:00:03.000Z"));
+
+        assert_eq!(gaps_since(6000, 44, None), "");
+        assert_eq!(gaps_since(4000, 0, Some(3000)), "");
+    }
 }

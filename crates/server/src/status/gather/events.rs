@@ -8,10 +8,12 @@ use axum::http::{StatusCode, Uri};
 use axum::response::Response;
 use bytes::Bytes;
 use quorate_auth::Access;
+use quorate_node::internal::NodeId;
 use serde::{Deserialize, Serialize};
 
-use crate::events::Observation;
+use crate::events::absences::Absences;
 use crate::events::merge::{Events, merge};
+use crate::events::{Observation, discarded_before_ms};
 use crate::member::{Call, LocalMember};
 use crate::rest::error::ApiError;
 use crate::rest::request::parameters;
@@ -34,6 +36,7 @@ struct Record {
 /// The events of all members, before their reduction for a caller.
 pub(in crate::status) struct Merged {
     pub(super) events: Events,
+    pub(super) absences: Absences,
     /// The newest revision of the users that any member knows.
     auth_revision: Option<u64>,
 }
@@ -62,10 +65,14 @@ pub(crate) async fn show(
 
         let all = merged.events.events.iter();
         let visible = all.filter(|event| is_admin || event.kind.is_public());
-        let mut events: Vec<_> = visible.rev().take(limit).cloned().collect();
-        events.reverse();
+        let omitted = visible.clone().count().saturating_sub(limit);
 
-        let body = Events { events, missing: merged.events.missing.clone() };
+        let body = Events {
+            events: visible.skip(omitted).cloned().collect(),
+            missing: merged.events.missing.clone(),
+            omitted,
+            discarded_before_ms: merged.events.discarded_before_ms,
+        };
         Ok(Bytes::from(response::line_of(&body)))
     };
 
@@ -91,6 +98,7 @@ fn own_record(member: &LocalMember) -> Record {
 
 pub(super) async fn gather_all(member: &LocalMember) -> Result<Merged, ApiError> {
     let gathered = super::from_all(member, EVENTS_CALL, own_record(member)).await?;
+    let voters = voter_names(member).await;
     let records = &gathered.documents;
 
     let auth_revision = records.iter().filter_map(|(_, record)| record.auth_revision).max();
@@ -98,8 +106,28 @@ pub(super) async fn gather_all(member: &LocalMember) -> Result<Merged, ApiError>
         record.events.iter().map(move |observation| (name.as_str(), observation))
     });
 
-    let members = records.len() + gathered.missing.len();
-    let events =
-        Events { events: merge(observations.collect(), members), missing: gathered.missing };
-    Ok(Merged { events, auth_revision })
+    let mut absences = Absences::new(voters.len());
+    for (name, record) in records.iter().filter(|(name, _)| voters.contains(name)) {
+        absences.add(name, &record.events);
+    }
+
+    let discarded = records.iter().filter_map(|(_, record)| discarded_before_ms(&record.events));
+    let events = Events {
+        events: merge(observations.collect(), &absences),
+        missing: gathered.missing,
+        omitted: 0,
+        discarded_before_ms: discarded.max(),
+    };
+    Ok(Merged { events, absences, auth_revision })
+}
+
+/// Returns the names under which the voters' records are gathered, or none if the member stops.
+async fn voter_names(member: &LocalMember) -> Vec<String> {
+    let name_of = |id| {
+        let is_own = id == member.identity.id;
+        if is_own { member.identity.name.clone() } else { member.data.names.of(NodeId::new(id)) }
+    };
+
+    let members = member.node.members().await.unwrap_or_default();
+    members.iter().filter(|info| info.is_voter).map(|info| name_of(info.id)).collect()
 }

@@ -13,9 +13,9 @@ use bytes::{Buf, Bytes};
 use quorate_auth::Access;
 use serde::{Deserialize, Serialize};
 
+use super::events::Merged;
 use crate::common::duration::millis;
 use crate::events::EventKind;
-use crate::events::merge::Event;
 use crate::figures::combine::{ClusterPoint, add_outage, combine};
 use crate::figures::{SPAN_MAX, STEP_MS};
 use crate::member::{Call, LocalMember};
@@ -90,18 +90,24 @@ async fn gather_all(shared: &Shared, span: Duration) -> Result<Bytes, ApiError> 
     let since_ms = (now_ms.saturating_sub(millis(span)) / step_ms + 1) * step_ms;
     let since_ms = since_ms.min(now_ms - now_ms % step_ms);
 
-    let request = [FIGURES_CALL, &since_ms.to_be_bytes(), &step_ms.to_be_bytes()].concat();
-    let own = member.telemetry.figures.points(since_ms, step_ms);
+    // The step before it shows whether a member's record reaches back that far.
+    let asked_ms = since_ms.saturating_sub(step_ms);
+    let request = [FIGURES_CALL, &asked_ms.to_be_bytes(), &step_ms.to_be_bytes()].concat();
+    let own = member.telemetry.figures.points(asked_ms, step_ms);
     let (gathered, merged) = tokio::try_join!(
         super::from_all(member, request.into(), own),
         shared.events.get(0, super::events::gather_all(member)),
     )?;
 
-    let points = gathered.documents.into_iter().flat_map(|(_, points)| points);
-    let mut points = combine(points, step_ms, now_ms);
+    let mut records = Vec::from_iter(gathered.documents.into_iter().map(|(_, points)| points));
+    records.extend(gathered.missing.iter().map(|_| Vec::new()));
+    let last_change = merged.events.events.iter().rfind(|event| event.kind == EventKind::Member);
 
-    // The points end with their members' processes, so only the events know an outage of all.
-    for outage in merged.events.events.iter().filter_map(|event| outage_before(member, event)) {
+    let mut points = combine(&records, last_change.map(|event| event.at_ms), step_ms, now_ms);
+    points.retain(|point| point.at_ms >= since_ms);
+
+    // The points end with their members' processes, so only the events can prove an outage.
+    for outage in outages(&merged, now_ms, member.settings.election_timeout) {
         add_outage(&mut points, outage.start.max(since_ms)..outage.end.min(now_ms), step_ms);
     }
 
@@ -109,9 +115,12 @@ async fn gather_all(shared: &Shared, span: Duration) -> Result<Bytes, ApiError> 
     Ok(response::line_of(&body).into())
 }
 
-/// Returns the time without a leader that an event ends, unless it may have been a transfer.
-fn outage_before(member: &LocalMember, event: &Event) -> Option<Range<u64>> {
-    let duration_ms = event.duration_ms.filter(|_| event.kind == EventKind::Leader)?;
-    let is_long = duration_ms >= millis(member.settings.election_timeout);
-    is_long.then(|| event.at_ms.saturating_sub(duration_ms)..event.at_ms)
+/// Returns the proven times without a leader, except those that may have been a transfer.
+fn outages(merged: &Merged, now_ms: u64, election_timeout: Duration) -> Vec<Range<u64>> {
+    let elections = merged.events.events.iter().filter(|event| event.kind == EventKind::Leader);
+    let ends_ms = elections.map(|event| event.at_ms).chain([now_ms]);
+
+    let outage = |end_ms| Some(merged.absences.outage_until(end_ms)?.at_ms..end_ms);
+    let is_long = |outage: &Range<u64>| outage.end - outage.start >= millis(election_timeout);
+    ends_ms.filter_map(outage).filter(is_long).collect()
 }

@@ -80,8 +80,8 @@ async fn from_all<T: DeserializeOwned>(
     own: T,
 ) -> Result<Gathered<T>, ApiError> {
     let records = member.members().await?;
-    let ids = records.iter().map(|record| record.id);
-    let peers: Vec<_> = ids.filter(|id| *id != member.identity.id).map(NodeId::new).collect();
+    let mut peers = Vec::from_iter(records.iter().map(|record| NodeId::new(record.id)));
+    peers.retain(|id| id.value() != member.identity.id);
 
     // The calls run concurrently, so that the timeouts of unreachable members do not add up.
     let answers = join_all(peers.iter().map(|id| ask(member, id.value(), request.clone()))).await;

@@ -46,6 +46,9 @@ const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 /// The number of looks for each survey of the topics, which reads all of them.
 const LOOKS_PER_SURVEY: u64 = 4;
 
+/// The subject of a requested stop.
+const STOPPED: &str = "has stopped";
+
 /// The circumstances of a member's start.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Start {
@@ -74,7 +77,7 @@ pub(crate) async fn record_stop(member: &Arc<LocalMember>, halted: &Halted) {
     let record = || async {
         let name = Some(member.identity.name.as_str());
         let event = if *halted == Halted::Requested {
-            Observation::new(EventKind::Stopped, name, "has stopped")
+            Observation::new(EventKind::Stopped, name, STOPPED)
         } else {
             let subject = format!("has stopped: {}", public_reason(halted));
             Observation::new(EventKind::Stopped, name, subject).with(Circumstance::Unplanned)
@@ -87,12 +90,19 @@ pub(crate) async fn record_stop(member: &Arc<LocalMember>, halted: &Halted) {
     member.telemetry.has_recorded_stop.get_or_init(record).await;
 }
 
+/// Records that the member `name` stops on request, which the caller knows.
+pub(crate) fn record_stop_of(member: &LocalMember, name: &str) {
+    member.record(Observation::new(EventKind::Stopped, Some(name), STOPPED));
+}
+
 fn record_start(member: &LocalMember, start: Start) {
-    let is_lifecycle =
-        |event: &&Observation| matches!(event.kind, EventKind::Started | EventKind::Stopped);
+    let name = Some(member.identity.name.as_str());
+    let is_lifecycle = |event: &&Observation| {
+        matches!(event.kind, EventKind::Started | EventKind::Stopped)
+            && event.member.as_deref() == name
+    };
     let events = member.telemetry.events.all();
 
-    let name = Some(member.identity.name.as_str());
     let started = |detail: &str| {
         let subject = format!("has started with release {}{detail}", env!("CARGO_PKG_VERSION"));
         Observation::new(EventKind::Started, name, subject)
@@ -121,30 +131,25 @@ fn record_start(member: &LocalMember, start: Start) {
     }
 }
 
-/// Records each new leader with the time that passed without one.
+/// Records each leader that this member finds, with the time that it has spent without one. A
+/// return to the same leader counts too, because it ends an absence.
 async fn follow_elections(member: &LocalMember) {
     let mut leadership = member.node.leadership();
-    let mut recorded_term = 0;
 
     loop {
         let current = *leadership.borrow_and_update();
-        if let Some(leader) = current.leader
-            && current.term != recorded_term
-        {
-            recorded_term = current.term;
+        if let Some(leader) = current.leader {
+            let found_at = Instant::now();
+            let duration_ms = member.node.outage_before(current.term).map(millis);
+
+            let members = member.node.members().await.unwrap_or_default();
+            let voters = members.iter().filter(|info| info.is_voter).count();
+            let voters = (voters > 0).then_some(voters);
+
             let name = member.data.names.of(NodeId::new(leader));
             let subject = format!("term {}", current.term);
-
-            // A sample in each second would miss most elections.
-            let outage = member.node.outage_before(current.term);
-            if let Some(outage) = outage.filter(|gap| *gap >= member.settings.election_timeout) {
-                let begun_at = member.clock.best_time().saturating_sub(outage);
-                member.telemetry.figures.on_outage(millis(begun_at));
-            }
-
-            let duration_ms = outage.map(millis);
             let event = Observation::new(EventKind::Leader, Some(&name), subject);
-            member.record(Observation { duration_ms, ..event });
+            member.record_earlier(Observation { duration_ms, voters, ..event }, found_at.elapsed());
         }
 
         let Ok(()) = leadership.changed().await else { return };
@@ -291,9 +296,7 @@ async fn observe(member: &LocalMember) {
         for (event, age) in outages.update(Instant::now(), &peers) {
             member.record_earlier(event, age);
         }
-        if let Some(sample) = sample(member, &status, &outages) {
-            member.telemetry.figures.add(sample);
-        }
+        member.telemetry.figures.add(sample(member, &status, &outages));
     }
 }
 
@@ -339,37 +342,24 @@ async fn shares_leader(member: &LocalMember, id: u64) -> bool {
     status.term == own.term && status.leader == Some(hex_id(leader))
 }
 
-/// Returns the current figures, unless the member is starting and knows nothing about its cluster.
-fn sample(member: &LocalMember, status: &Status, outages: &Outages) -> Option<Sample> {
+/// Returns the current figures.
+fn sample(member: &LocalMember, status: &Status, outages: &Outages) -> Sample {
     let quota = status.quotas.map(|quotas| quotas.fullest());
     let space = quota.and_then(|quota| Some(Space { used: quota.used, limit: quota.limit? }));
 
-    // Each start begins without a leader, which proves nothing about the cluster.
-    let has_caught_up = member.lifecycle.has_caught_up();
-    let is_leader = status.role == Role::Leader && has_caught_up;
-    let has_leader = member.node.status().leader.is_some();
-    let is_follower = has_leader && has_caught_up && !is_leader;
-    let tolerated = tolerated_failures(member, outages);
-
-    // A shorter time without a leader may be a transfer. `follow_elections` decides that.
-    let lacked_leader = status.impairment() == Some(Impairment::NoLeader);
-    let knows_voters = (is_leader || is_follower) && tolerated.is_some();
-    if !lacked_leader && !knows_voters {
-        return None;
-    }
+    // Followers exchange nothing, so only the leader knows which voters respond.
+    let is_leader = status.role == Role::Leader && member.lifecycle.has_caught_up();
 
     let gauges = Point {
         at_ms: millis(member.clock.best_time()),
         space,
-        tolerated_failures: tolerated.filter(|_| is_leader),
-        tolerated_estimate: tolerated.filter(|_| is_follower).map(|voters| voters.max(0)),
-        lacked_leader,
+        tolerated_failures: tolerated_failures(member, outages).filter(|_| is_leader),
         backup_age_ms: status.backup.as_ref().and_then(|backup| backup.age_ms),
         ..Point::default()
     };
 
     let (bounds, total) = member.telemetry.slow_log.durations.buckets();
-    Some(Sample { gauges, durations: Buckets { bounds, total } })
+    Sample { gauges, durations: Buckets { bounds, total } }
 }
 
 /// Returns the number of further voters that may fail, once the voters are known.
@@ -388,14 +378,21 @@ fn tolerated_failures(member: &LocalMember, outages: &Outages) -> Option<i8> {
 struct Problems {
     active: Vec<(Finding, Instant)>,
     lacks_leader: bool,
+    /// The first of the latest looks that have all found no leader.
+    leader_lost_at: Option<Instant>,
 }
 
 impl Problems {
     /// Records the findings that have begun or ended.
     fn update(&mut self, member: &LocalMember, status: &Status) {
+        let lost_at = self.leader_lost_at.unwrap_or_else(Instant::now);
+        self.leader_lost_at = member.node.status().leader.is_none().then_some(lost_at);
+
         let lacks_leader = status.impairment() == Some(Impairment::NoLeader);
         if lacks_leader && !self.lacks_leader {
-            member.record(Observation::new(EventKind::NoLeader, None, ""));
+            let duration_ms = self.leader_lost_at.map(|lost_at| millis(lost_at.elapsed()));
+            let event = Observation::new(EventKind::NoLeader, None, "");
+            member.record(Observation { duration_ms, ..event });
         }
         self.lacks_leader = lacks_leader;
 
