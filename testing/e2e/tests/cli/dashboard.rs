@@ -116,12 +116,12 @@ const ROLES: &str = "[...document.querySelectorAll('#member-table tbody tr')] \
                      .map((line) => line.dataset.role)";
 
 /// Returns a JavaScript expression for the text of an element.
-fn text_of(id: &str) -> String {
+pub(crate) fn text_of(id: &str) -> String {
     format!("document.getElementById('{id}').textContent")
 }
 
 /// Returns a JavaScript expression for the value of the figure whose name begins with `name`.
-fn figure(name: &str) -> String {
+pub(crate) fn figure(name: &str) -> String {
     format!(
         "[...document.querySelectorAll('.figure')] \
          .find((row) => row.textContent.startsWith('{name}'))?.querySelector('strong').textContent"
@@ -353,12 +353,12 @@ fn serve_has_no_controls() {
 const LEADER: &str = "document.querySelector('tr[data-role=leader] button')?.textContent";
 
 /// Returns a JavaScript expression that is true if the banner shows this health.
-fn health(state: &str) -> String {
+pub(crate) fn health(state: &str) -> String {
     format!("document.getElementById('health').dataset.health === '{state}'")
 }
 
 /// Starts `quorate dev` with a member at each port, and opens its dashboard.
-fn open_dev(browser: &mut Browser, ports: &[u16], data_dir: &Path) -> Process {
+pub(crate) fn open_dev(browser: &mut Browser, ports: &[u16], data_dir: &Path) -> Process {
     let list: Vec<_> = ports.iter().map(u16::to_string).collect();
     let mut command = quorate(&["dev", "--election-timeout=2s", "--client-ports", &list.join(",")]);
     command.arg(format!("--members={}", ports.len()));
@@ -371,7 +371,7 @@ fn open_dev(browser: &mut Browser, ports: &[u16], data_dir: &Path) -> Process {
 }
 
 /// Presses the button for a member's state, and waits until the member has it.
-fn set(browser: &mut Browser, name: &str, state: &str) {
+pub(crate) fn set(browser: &mut Browser, name: &str, state: &str) {
     let button = format!("document.getElementById('{name}-{state}')");
     browser.wait_for(&button);
     browser.value(&format!("{button}.click()"));

@@ -22,6 +22,7 @@ mod membership;
 mod metrics;
 mod mistakes;
 mod move_leader;
+mod overview;
 mod repl;
 mod reports;
 mod s3_backup;

@@ -74,9 +74,10 @@ async function refresh() {
   if (page.session !== previous) refreshPast();
 }
 
-/** Loads the events and the figures, if they are visible. */
+/** Loads the events and the figures, if they are visible. A paused page keeps those that it has. */
 async function refreshPast() {
-  if (page.session.caller && !$("overview").hidden) await loadPast();
+  if (!page.session.caller || $("overview").hidden) return;
+  await (canPoll() ? loadPast() : drawPast());
 }
 
 /** Fetches the cluster status. If the session ends meanwhile, the response is discarded. */
@@ -179,6 +180,10 @@ async function togglePause() {
   const { session } = page;
   session.pausedAt = session.pausedAt === null ? Date.now() : null;
   showPause();
+  refreshPast();
+
+  // A hidden overview has an older past than the banner will say.
+  if (session.caller && $("overview").hidden) loadPast();
 
   // The old verdict must not appear as the present one.
   if (session.pausedAt === null) await poll();

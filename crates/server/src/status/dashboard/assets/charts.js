@@ -5,9 +5,6 @@ const SVG_NAMESPACE = "http://www.w3.org/2000/svg";
 /** The space to the right of each chart. */
 const MARGIN_RIGHT = 4;
 
-/** The space between the plot and the labels to its left. */
-const LABEL_GAP = 8;
-
 /** The labels of the time axis. `age` is a fraction of the span. */
 const TICKS = [
   { age: 1, anchor: "start" },
@@ -79,8 +76,8 @@ function cursorMark(cursor, timeAxis, height) {
 }
 
 /**
- * Returns the chart of a figure. `steps` are `{ from, to, value }`, and may have gaps. The scale
- * ends at `max`, which is named `maxLabel`. The periods in `outages` are shaded.
+ * Returns the chart of a figure. `steps` are `{ from, to, value, isMinimum }`, and may have gaps.
+ * The scale ends at `max`, which is named `maxLabel`. The periods in `outages` are shaded.
  */
 export function figureChart({ steps, max, maxLabel, outages }, timeAxis, cursor) {
   const bottom = FIGURE_HEIGHT;
@@ -88,11 +85,13 @@ export function figureChart({ steps, max, maxLabel, outages }, timeAxis, cursor)
   const y = (value) => (bottom - (bottom - SCALE_HEIGHT) * Math.max(0, value) / max).toFixed(1);
 
   // A value holds for its whole step. A line between two steps would invent values.
-  let line = "";
+  const lines = { line: "", minimum: "" };
   let area = "";
-  for (const [position, { from, to, value }] of steps.entries()) {
-    const isJoined = steps[position - 1]?.to === from;
-    line += isJoined ? `V${y(value)}H${x(to)}` : `M${x(from)} ${y(value)}H${x(to)}`;
+  for (const [position, { from, to, value, isMinimum }] of steps.entries()) {
+    const previous = steps[position - 1];
+    const isJoined = previous?.to === from && previous.isMinimum === isMinimum;
+    const start = isJoined ? `V${y(value)}` : `M${x(from)} ${y(value)}`;
+    lines[isMinimum ? "minimum" : "line"] += `${start}H${x(to)}`;
     area += `M${x(from)} ${bottom}V${y(value)}H${x(to)}V${bottom}Z`;
   }
 
@@ -101,7 +100,8 @@ export function figureChart({ steps, max, maxLabel, outages }, timeAxis, cursor)
     svg("path", { class: "grid", d: `M0 ${bottom}H${timeAxis.right}` }),
     svg("g", { class: "lost" }, ...outages.map((one) => periodMark("", one, timeAxis, bottom))),
     svg("path", { class: "area", d: area }),
-    svg("path", { class: "line", d: line }),
+    svg("path", { class: "line", d: lines.line }),
+    svg("path", { class: "line minimum", d: lines.minimum }),
     svg("text", { x: 0, y: SCALE_HEIGHT - 3 }, steps.length > 0 ? maxLabel : ""),
     cursorMark(cursor, timeAxis, bottom),
   );
@@ -125,6 +125,9 @@ export function eventChart(periods, timeAxis, cursor, format) {
 const TIMELINE_WIDTH_MIN = 300;
 const LANE_HEIGHT = 30;
 
+/** The height of a name that stands above its lane. */
+const NAME_HEIGHT = 14;
+
 /** The space below the lanes, which has the time labels. */
 const TIME_LABELS_HEIGHT = 24;
 
@@ -144,17 +147,24 @@ const TERM_PADDING = 14;
 /** Draws each member's roles over time, one lane per member. `words` is for screen readers. */
 export function drawLanes(element, { lanes, now, span, words }) {
   const width = Math.max(TIMELINE_WIDTH_MIN, element.clientWidth);
-  const bottom = lanes.length * LANE_HEIGHT;
 
-  // The names get the space that the longest one needs, but at most a quarter of the width.
+  // Names that need more than a quarter of the width stand above their lanes.
   const longestName = Math.max(...lanes.map((lane) => lane.name.length), 2);
-  const left = Math.min(width / 4, 12 + longestName * LETTER_WIDTH);
+  const namesWidth = 12 + longestName * LETTER_WIDTH;
+  const nameHeight = namesWidth > width / 4 ? NAME_HEIGHT : 0;
+  const left = nameHeight ? 0 : namesWidth;
   const timeAxis = new TimeAxis({ left, right: width - MARGIN_RIGHT, now, span });
 
+  const bottom = lanes.length * (nameHeight + LANE_HEIGHT);
   const picture = emptyPicture(width, bottom + TIME_LABELS_HEIGHT);
   for (const [position, lane] of lanes.entries()) {
-    const middle = position * LANE_HEIGHT + LANE_HEIGHT / 2;
-    picture.append(...laneMarks(lane, timeAxis, middle));
+    const middle = (position + 1) * (nameHeight + LANE_HEIGHT) - LANE_HEIGHT / 2;
+    const y = nameHeight ? middle - nameHeight : middle + 4.5;
+    picture.append(
+      svg("path", { class: "grid", d: `M${left} ${middle}H${timeAxis.right}` }),
+      svg("text", { class: "name", x: 0, y }, fitted(lane.name, width)),
+      ...lane.segments.flatMap((segment) => segmentMarks(segment, timeAxis, middle)),
+    );
   }
   picture.append(...timeAxis.labels(bottom, (at) => `−${Math.round((now - at) / 1000)} s`));
 
@@ -163,17 +173,10 @@ export function drawLanes(element, { lanes, now, span, words }) {
   element.setAttribute("aria-label", words);
 }
 
-/** Returns the line, the name and the bars of a lane whose centre is at the height `middle`. */
-function laneMarks({ name, segments }, timeAxis, middle) {
-  const { left, right } = timeAxis;
-  const lettersMax = Math.floor((left - LABEL_GAP) / LETTER_WIDTH);
-  const label = name.length > lettersMax ? `${name.slice(0, lettersMax - 1)}…` : name;
-
-  return [
-    svg("path", { class: "grid", d: `M${left} ${middle}H${right}` }),
-    svg("text", { class: "name", x: 0, y: middle + 4.5 }, label),
-    ...segments.flatMap((segment) => segmentMarks(segment, timeAxis, middle)),
-  ];
+/** Shortens a name to `width`. It keeps both ends, where the names of members usually differ. */
+function fitted(name, width) {
+  const half = Math.floor(width / LETTER_WIDTH / 2);
+  return name.length > 2 * half ? `${name.slice(0, half - 1)}…${name.slice(-half)}` : name;
 }
 
 /** Returns the bar for one role. A leader's bar also shows its term, if that fits. */

@@ -18,17 +18,34 @@ export async function loadControls() {
   session.controlsUrl = reportedUrls.find(Boolean) ?? session.controlsUrl;
   if (!session.controlsUrl) return;
 
+  const before = situation(session);
   try {
     const response = await fetch(session.controlsUrl, { signal: AbortSignal.timeout(TIMEOUT) });
-    const states = await response.json();
-    if (String(states) === String([...session.memberStates])) return;
-    session.memberStates = new Map(states);
+    session.memberStates = new Map(await response.json());
   } catch {
     // The next poll tries again, and a press reports its own failure.
     return;
   }
 
-  page.draw();
+  // A missing answer ends with this one, and a refusal with the situation that has caused it.
+  if (session.refusedIn !== situation(session)) setText($("fault-error"), "");
+  if (before !== situation(session)) page.draw();
+}
+
+/** Returns a text that changes with the states of the members, and with the cluster's health. */
+function situation({ memberStates, model }) {
+  return `${[...memberStates]} ${model.verdict()?.health}`;
+}
+
+/** Returns true if the user of `quorate dev` has stopped this member. */
+export function isStopped({ name, status }) {
+  return !status && page.session.memberStates.get(name) === "stopped";
+}
+
+/** Returns a member's role for display. Without an answer, the member may still be running. */
+export function roleName(member) {
+  if (isStopped(member)) return "Stopped";
+  return page.session.model.answered ? member.status?.role ?? "Down" : "Unknown";
 }
 
 /** Shows the column of the buttons and its explanation only to a user who has the buttons. */
@@ -71,18 +88,21 @@ async function changeMember(name, state) {
   const url = `${session.controlsUrl}/${name}/${state}`;
 
   let problem = "";
+  let refusedIn = null;
   try {
     const response = await login.send(url, TIMEOUT, { method: "POST" });
     if (response.ok) {
       session.memberStates = new Map(await response.json());
     } else {
       problem = `The member did not change: ${await response.text()}`;
+      refusedIn = situation(session);
     }
   } catch {
     problem = "The outcome is unknown, because quorate dev does not answer. Check that it runs.";
   }
 
   if (session !== page.session) return;
+  session.refusedIn = refusedIn;
   setText($("fault-error"), problem);
   page.draw();
 }

@@ -21,6 +21,9 @@ export class Model {
   /** The arrival time of the first response. */
   begunAt = null;
 
+  /** The time of day at which the last response arrived, or `null`. */
+  answeredAt = null;
+
   /** True if the last poll has succeeded. */
   answered = false;
 
@@ -37,6 +40,7 @@ export class Model {
   record(view, at) {
     this.view = view;
     this.begunAt ??= at;
+    this.answeredAt = Date.now();
     this.answered = true;
     this.refusal = null;
 
@@ -48,11 +52,6 @@ export class Model {
   recordFailure(refusal = null) {
     this.answered = false;
     this.refusal = refusal;
-  }
-
-  /** Returns a member's role for display. Without an answer, the member may still be running. */
-  roleName(member) {
-    return this.answered ? member.status?.role ?? "Down" : "Unknown";
   }
 
   /** Returns the current verdict, unless the last poll has failed. */

@@ -1,5 +1,6 @@
 // The present state of the cluster: the banner, the findings and the members.
 
+import { isStopped, roleName } from "./controls.js";
 import { duration, roleOf } from "./model.js";
 import { page } from "./session.js";
 import { $, clock, element, hint, link, meter, patch, setText, size, table } from "./view.js";
@@ -46,7 +47,9 @@ export function drawBanner() {
 function bannerContent() {
   const { model, pausedAt } = page.session;
   if (pausedAt !== null) {
-    const summary = `This page shows the cluster as it was at ${clock(pausedAt, "medium")}.`;
+    const summary = model.answeredAt === null
+      ? "No member has answered yet."
+      : `This page shows the cluster as it was at ${clock(model.answeredAt, "medium")}.`;
     return { health: "paused", summary: `${summary} Press Resume to see the present state.` };
   }
 
@@ -91,10 +94,10 @@ function memberRow(member) {
   const { id, name, status, is_learner: isLearner, client_urls: urls } = member;
   const freeBytes = status?.capacity?.free_bytes ?? null;
 
-  const roleName = page.session.model.roleName(member);
-  const roleText = element("span.role", {}, roleName, isLearner && " (learner)");
+  const roleText = element("span.role", {}, roleName(member), isLearner && " (learner)");
   const role = element("span", { title: member.error ?? "" }, roleText);
   role.dataset.role = roleOf(member);
+  role.toggleAttribute("data-stopped", isStopped(member));
 
   return [
     element("div", {}, element("strong", {}, name), element("span.id", {}, id)),

@@ -15,6 +15,12 @@ const TIMEOUT = 5_000;
 /** The number of events that are listed at first. */
 const EVENTS_SHOWN = 10;
 
+/** A limit that exceeds the events of all members together. */
+const EVENTS_MAX = 100_000;
+
+/** The number of events that are described at the cursor. */
+const EVENTS_DESCRIBED = 3;
+
 const DAY_FORMAT = { weekday: "long", month: "long", day: "numeric" };
 
 /** The number of steps that each arrow key moves the cursor. */
@@ -22,7 +28,8 @@ const CURSOR_STEPS = { ArrowLeft: -1, ArrowRight: 1 };
 
 /**
  * The figures. `value` reads one from a point, and is `null` if that lacks it. `note` explains the
- * value at a point. The scale ends at the highest value, but at least at `scaleMin`.
+ * value at a point. The scale ends at the highest value, but at least at `scaleMin`. A figure
+ * `ofRequests` needs the whole step of each member, and is otherwise only a minimum.
  */
 const FIGURES = [
   {
@@ -42,23 +49,22 @@ const FIGURES = [
     name: "Requests",
     value: (point) => point.requests_per_second,
     format: (rate) => `${short(rate)}/s`,
-    needsWholeStep: true,
+    ofRequests: true,
     scaleMin: 1,
   },
   {
     name: "Latency, p99",
     value: (point) => point.p99_ms,
     format: (millis) => (millis < 1000 ? `${short(millis)} ms` : `${short(millis / 1000)} s`),
-    note: (point) => point.p99_ms === null && "no requests",
-    needsWholeStep: true,
+    note: (point) => point.requests_per_second === 0 && "no requests",
+    ofRequests: true,
     scaleMin: 10,
   },
   {
     name: "Age of the backup",
     value: (point) => point.backup_age_ms,
     format: duration,
-    // While all members were down, nobody recorded whether there was a backup.
-    note: (point) => point.backup_age_ms === null && !isOutage(point) && "no backup",
+    note: () => cursor === null && lacksBackup() && "no backup",
     scaleMin: 60_000,
   },
 ];
@@ -77,7 +83,8 @@ export async function loadPast() {
   const load = latestLoad;
   const { past } = page.session;
   const span = selectedSpan();
-  const [figures, record] = await Promise.all([get(`figures?span=${span}`), get("events")]);
+  const paths = [`figures?span=${span}`, `events?limit=${EVENTS_MAX}`];
+  const [figures, record] = await Promise.all(paths.map(get));
   if (load !== latestLoad || past !== page.session.past) return;
 
   if (past.record && record) announce(record.events);
@@ -136,10 +143,7 @@ function describeGaps(response) {
 
 function drawFigures() {
   const { figures, isStale } = page.session.past;
-  patch($("spans"), SPANS.map((span) => {
-    const ariaCurrent = span === selectedSpan() ? "true" : null;
-    return element("a", { href: address("", { span }), ariaCurrent }, duration(span * 1000));
-  }));
+  patch($("spans"), SPANS.map(spanLink));
 
   const points = figures?.points ?? [];
   const rows = FIGURES.map((figure) => figureRow(figure, shownPoint(figure, points)));
@@ -153,9 +157,34 @@ function drawFigures() {
   if (points.length > 0 && !$("overview").hidden) drawCharts();
 }
 
+/** Returns the link to a period. A paused page loads nothing, so it has only its own period. */
+function spanLink(span) {
+  const { past, pausedAt } = page.session;
+  const isPaused = pausedAt !== null;
+  const isShown = isPaused ? span * 1000 === past.figures?.span : span === selectedSpan();
+
+  const target = isPaused ? { hidden: !isShown } : { href: address("", { span }) };
+  return element("a", { ...target, ariaCurrent: isShown ? "true" : null }, duration(span * 1000));
+}
+
 function legend(points) {
-  const outages = points.some(isOutage) ? "A red area includes a time without a leader. " : "";
-  return outages + describeGaps(page.session.past.figures);
+  const hasMinimum = points.some((point) => !point.is_complete && point.requests_per_second);
+  return [
+    points.some(isOutage) && "A red area includes a time without a leader.",
+    "A gap has no record.",
+    hasMinimum && "A dashed line is a minimum, because a member's record is missing.",
+    describeGaps(page.session.past.figures),
+  ].filter(Boolean).join(" ");
+}
+
+/** Returns true if all members answer, and none has a backup. */
+function lacksBackup() {
+  const { answered, view } = page.session.model;
+  return answered && view.members.every(({ status }) => status && !status.backup);
+}
+
+function isMinimum(figure, point) {
+  return figure.ofRequests && !point.is_complete;
 }
 
 function isOutage(point) {
@@ -169,7 +198,7 @@ function shownPoint(figure, points) {
   if (cursor !== null) return points.find(isAtCursor);
 
   // The current step may have too few requests so far.
-  return (figure.needsWholeStep && points.at(-2)) || points.at(-1);
+  return (figure.ofRequests && points.at(-2)) || points.at(-1);
 }
 
 /** Returns the name of a figure, its value at `point`, and the place of its chart. */
@@ -181,6 +210,7 @@ function figureRow(figure, point) {
   if (figure === FIGURES[0] && cursor === null && verdict) value = verdict.tolerated_failures ?? -1;
 
   return chartRow(figure.name, [
+    element("small", {}, value !== null && isMinimum(figure, point) && "at least "),
     element("strong", {}, value === null ? "–" : figure.format(value)),
     element("small", {}, point && figure.note?.(point)),
   ]);
@@ -205,8 +235,10 @@ function drawCharts() {
   const periodOf = ({ at_ms: from }) => ({ from, to: from + figures.step_ms });
   const outages = figures.points.filter(isOutage).map(periodOf);
 
-  for (const [position, { value, format, scaleMin }] of FIGURES.entries()) {
-    const all = figures.points.map((point) => ({ ...periodOf(point), value: value(point) }));
+  for (const [position, figure] of FIGURES.entries()) {
+    const { value, format, scaleMin } = figure;
+    const all = figures.points.map((point) =>
+      ({ ...periodOf(point), value: value(point), isMinimum: isMinimum(figure, point) }));
     const steps = all.filter((step) => step.value !== null);
     const max = Math.max(scaleMin, ...steps.map((step) => step.value));
     const maxLabel = `scale: ${format(max)}`;
@@ -229,22 +261,30 @@ function eventPeriod({ at_ms: at, kind, duration_ms: millis, is_problem: isProbl
   return { from, to, tone: millis ? "period" : "" };
 }
 
-/** Returns the texts of the events at the cursor, or else that of the closest one if it is near. */
+/** Returns the texts of the events near the cursor, or else those of the periods around it. */
 function describeCursor() {
   const { figures, record } = page.session.past;
   if (cursor === null || !figures || !record) return "";
 
-  const distance = (event) => {
-    const { from, to } = eventPeriod(event);
-    return Math.max(0, from - cursor, cursor - to);
-  };
+  const distance = (event) => Math.abs(event.at_ms - cursor);
   const near = record.events.filter((event) => distance(event) < figures.span / 100);
-  const least = Math.min(...near.map(distance));
+  near.sort((one, other) => distance(one) - distance(other));
 
-  // An outage comes before the starts that ended it.
-  const closest = near.filter((event) => distance(event) === least);
-  closest.sort((one, other) => Boolean(other.is_problem) - Boolean(one.is_problem));
-  return closest.map(({ at_ms: at, text }) => `${clock(at, "medium")} ${text}`).join(" ");
+  const closest = near.slice(0, EVENTS_DESCRIBED).sort((one, other) => one.at_ms - other.at_ms);
+  const texts = closest.map(({ at_ms: at, text }) => `${clock(at, "medium")} ${text}`);
+  const periods = record.events.flatMap(describePeriod);
+  return texts.join(" ") || periods.join(" ");
+}
+
+/** Describes the period of an event, if it includes the cursor. */
+function describePeriod(event) {
+  const { from, to } = eventPeriod(event);
+  if (cursor < from || to < cursor) return [];
+
+  // The text of an election or a start describes the end of its period.
+  const texts = { leader: "No leader.", started: `${event.member} did not run.` };
+  const beginning = clock(from, "medium") + (event.is_minimum ? " or earlier" : "");
+  return `${beginning} to ${clock(to, "medium")}: ${texts[event.kind] ?? event.text}`;
 }
 
 /** Moves the cursor to the time that `locate` finds on the axis. Outside, the cursor disappears. */
@@ -285,9 +325,10 @@ function drawEvents() {
   const all = record?.events.toReversed() ?? [];
   const shown = showsAllEvents ? all : all.slice(0, EVENTS_SHOWN);
 
-  const days = [...new Set(shown.map(dayOf))].map((day) => [
-    element("h3", {}, day),
-    element("ol.events", {}, shown.filter((event) => dayOf(event) === day).map(eventItem)),
+  const byDate = Map.groupBy(shown, (event) => new Date(event.at_ms).toDateString());
+  const days = [...byDate.values()].map((events) => [
+    element("h3", {}, dayOf(events[0])),
+    element("ol.events", {}, events.map(eventItem)),
   ]);
 
   const label = showsAllEvents ? "Show fewer" : `Show all ${all.length}`;
@@ -301,6 +342,9 @@ function drawEvents() {
     !record && !isStale && hint("Loading the events…"),
     record && all.length === 0 && hint("There are no events."),
     hint(describeGaps(record)),
+    showsAllEvents && record?.discarded_before_ms && hint(
+      `Events before ${new Date(record.discarded_before_ms).toLocaleString()} may be missing, `,
+      "because a member keeps only 1,000."),
     all.length > EVENTS_SHOWN && element("p.bar", { key: "bar" }, toggle),
   );
 }

@@ -1,7 +1,7 @@
 // The members' part in Raft: their table, their roles over time, their logs and their watchers.
 
 import { drawLanes } from "./charts.js";
-import { faultButtons } from "./controls.js";
+import { faultButtons, isStopped, roleName } from "./controls.js";
 import { roleOf, seconds } from "./model.js";
 import { page } from "./session.js";
 import { $, element, number, patch, setText } from "./view.js";
@@ -107,6 +107,7 @@ class MemberRow {
     const { model } = page.session;
     const isSelected = shownId() === member.id;
     this.line.dataset.role = roleOf(member);
+    this.line.toggleAttribute("data-stopped", isStopped(member));
     this.line.toggleAttribute("data-selected", isSelected);
     this.#button.ariaPressed = String(isSelected);
     setText(this.#button, member.name);
@@ -121,7 +122,7 @@ class MemberRow {
   }
 
   #showRole(member) {
-    const role = page.session.model.roleName(member);
+    const role = roleName(member);
     setText(this.#cells.role, member.is_learner ? `${role} (learner)` : role);
     this.#cells.role.title = member.error ?? "";
   }

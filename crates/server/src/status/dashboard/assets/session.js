@@ -25,6 +25,9 @@ export class Session {
   /** The state of each member that `controlsUrl` can change, by name. */
   memberStates = new Map();
 
+  /** The situation in which a button of `quorate dev` was refused, or `null`. */
+  refusedIn = null;
+
   /** The change in the editor's dialog, or `null`. */
   change = null;
 
