@@ -22,11 +22,12 @@ fn end_login(console: &mut Console) {
     console.see("#login:not([hidden])", "returns if you log in as ann");
 }
 
-/// Returns the centre of an element.
+/// Scrolls to an element, and returns its centre.
 fn centre_of(console: &mut Console, selector: &str) -> [f64; 2] {
-    let area = console
-        .browser
-        .value(&format!("document.querySelector({selector:?}).getBoundingClientRect().toJSON()"));
+    let element = format!("document.querySelector({selector:?})");
+    console.browser.value(&format!("{element}.scrollIntoView({{ block: 'nearest' }})"));
+
+    let area = console.browser.value(&format!("{element}.getBoundingClientRect().toJSON()"));
     let pixels = |name: &str| area[name].as_f64().unwrap();
     [pixels("x") + pixels("width") / 2.0, pixels("y") + pixels("height") / 2.0]
 }
@@ -101,6 +102,45 @@ fn a_second_tap_does_not_overwrite_a_conflict() {
         }
         assert_eq!(console.get("app/key")["value"], base64(theirs));
     }
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_buttons_of_a_conflict_leave_the_other_value_visible() {
+    const IS_VISIBLE: &str = "{
+        const line = document.querySelector('#change-details ins');
+        const { x, y, height } = line.getBoundingClientRect();
+        const details = document.getElementById('change-details').getBoundingClientRect();
+        const buttons = document.querySelector('#change .bar').getBoundingClientRect();
+        line.contains(document.elementFromPoint(x + 1, y + height / 2))
+            && details.bottom <= buttons.top + 1
+    }";
+
+    let mut console = start_editing();
+    console.browser.size(320, 568);
+    console.put("app/key", "theirs\n".repeat(12), 0);
+    console.save("mine");
+
+    console.see("dialog:not([aria-busy]) #change-details ins", "theirs");
+    assert_eq!(console.browser.value(IS_VISIBLE), true);
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn an_edit_just_after_a_save_continues_from_that_save() {
+    let mut console = start_editing();
+
+    // The page cannot be drawn again until it has the history.
+    console.hold_response("inspect/times");
+    console.save("first");
+    console.see("#notice", "Saved app/key.");
+    console.see("#key pre", "stored");
+
+    console.browser.value("document.querySelector('#key .bar button').click()");
+    assert_eq!(console.browser.text(EDITOR), "first");
+    console.once_held("deliver()");
+    console.save("second");
+    console.see("#key pre", "second");
 }
 
 #[test]

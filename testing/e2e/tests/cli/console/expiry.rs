@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 
-use super::{Console, base64};
+use super::{Console, SECRET, base64};
 
 const PERMANENT: &str = "the key will not expire";
 
@@ -108,4 +108,37 @@ fn a_conflict_shows_the_other_lease_and_an_overwrite_removes_it() {
         console.see("#change", PERMANENT);
         write(&mut console, "Overwrite", "mine", None);
     }
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn a_key_that_expires_during_an_edit_blames_nobody() {
+    let mut console = start_with_leases();
+    console.put("key", "leased", 1);
+    console.open_editor("key");
+    console.call("lease/revoke", &json!({ "ID": 1 }));
+
+    console.save("mine");
+    console.see("#change-error", "This key has expired, or was deleted");
+    console.see("#change", PERMANENT);
+    write(&mut console, "Overwrite", "mine", None);
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn a_key_can_be_restored_without_a_lease_that_has_a_foreign_key() {
+    let mut console = Console::start(&[]);
+    console.fill(0);
+    console.put("app/key", "leased", SECRET);
+    console.call("kv/deleterange", &json!({ "key": base64("app/key") }));
+    console.log_in("ann");
+
+    console.go("keys?key=app/key");
+    console.activate("#history li:nth-child(2)", "Revert");
+    console.activate("dialog", "Revert");
+    console.see("#change-error", "You may not write all keys of this lease");
+
+    console.activate("dialog", "Write without a lease");
+    console.see("#key pre", "leased");
+    assert_eq!(console.get("app/key")["lease"], Value::Null);
 }

@@ -308,6 +308,7 @@ fn revert(console: &mut Console, key: &str) {
     console.activate("dialog", "Delete");
     console.see("#history li", "deleted");
     assert_eq!(console.get(key), Value::Null);
+    assert_eq!(console.browser.text("document.activeElement.id"), "console");
     console.go(&format!("keys?prefix={key}"));
     console.activate("#keys", "History of the key");
     console.activate("#history li:nth-child(2)", "Revert");

@@ -2,7 +2,7 @@
 
 use serde_json::json;
 
-use super::Console;
+use super::{Console, PASSWORD, base64};
 
 #[test]
 #[ignore = "needs Chromium"]
@@ -40,7 +40,7 @@ fn a_purge_tells_its_extent_and_its_result() {
     let top = "document.getElementById('messages').getBoundingClientRect().top";
     assert_eq!(console.browser.value(&format!("{top} > -1")), true);
 
-    console.type_into("[name=id]", "1");
+    console.type_into("[name=id]", " 1 ");
     console.press(&["Enter"]);
     console.activate("#message", "Purge message 1");
     console.send("POST", "/take", &json!({ "topic": "Jobs", "ack_within_ms": 3_600_000 }));
@@ -105,6 +105,74 @@ fn lists_have_each_item_once_and_no_empty_page() {
     console.go("keys?find=many");
     console.see("#keys", "0000049");
     assert!(!console.browser.text("document.body.innerText").contains("Next page"));
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_next_page_of_keys_begins_at_its_top() {
+    let mut console = Console::start(&[]);
+    console.fill(120);
+    console.log_in("ann");
+
+    for view in ["keys?prefix=app/many/", "keys?open=app/&open=app/many/", "keys?find=many"] {
+        console.go(view);
+        console.activate("#keys", "Next page");
+        console.see(".tree", "0000099");
+
+        let is_visible = "{
+            const names = [...document.querySelectorAll('.tree code')];
+            const first = names.find((name) => name.textContent.endsWith('0000050'));
+            const { x, y, height } = first.getBoundingClientRect();
+            document.elementFromPoint(x + 1, y + height / 2) === first
+        }";
+        assert_eq!(console.browser.value(is_visible), true, "{view}");
+    }
+    console.see("#keys", "Deleted keys are omitted");
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn the_usage_says_what_it_omits_and_a_full_quota_says_what_to_do() {
+    const OMISSION: &str = "Only the largest are listed";
+
+    let mut console = Console::start_as_root();
+    for number in 0..21 {
+        let name = format!("name{number}");
+        console.put(format!("{name}/key"), "value", 0);
+        console.send("PUT", "/topic", &json!({ "topic": name }));
+        console.send("PUT", "/message", &json!({ "topic": name, "message": 1 }));
+    }
+
+    console.browser.size(390, 800);
+    console.go("usage");
+    console.see("#quota", "Largest topics");
+    console.see("#quota", OMISSION);
+    console.see("#usage", OMISSION);
+    console.go("usage?prefix=name1");
+    assert!(!console.browser.text("document.body.innerText").contains(OMISSION));
+
+    let id = console.call("maintenance/status", &json!({}))["header"]["member_id"].take();
+    let alarm = json!({ "action": "ACTIVATE", "memberID": id, "alarm": "NOSPACE" });
+    console.call("maintenance/alarm", &alarm);
+    console.open_editor("name1/key");
+    console.save("a longer value");
+    console.see("#change-error", "no space left, so nothing was written");
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn a_user_who_may_only_write_is_offered_no_new_key() {
+    let mut console = Console::start(&[]);
+    let perm = json!({ "permType": "WRITE", "key": base64("app/"), "range_end": base64("app0") });
+    console.call("auth/role/add", &json!({ "name": "writer" }));
+    console.call("auth/role/grant", &json!({ "name": "writer", "perm": perm }));
+    console.call("auth/user/add", &json!({ "name": "bob", "password": PASSWORD }));
+    console.call("auth/user/grant", &json!({ "user": "bob", "role": "writer" }));
+
+    console.log_in("bob");
+    console.go("keys");
+    console.see("#keys", "There is no key here that you may read");
+    assert!(!console.browser.text("document.body.innerText").contains("New key"));
 }
 
 #[test]

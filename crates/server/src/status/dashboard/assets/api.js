@@ -27,6 +27,8 @@ const TOO_LARGE = "The value is too large, so nothing was written. " +
 const ADVICE = {
   PermissionDenied: "Your roles do not allow this. Ask an administrator for the permission.",
   LeaseNotFound: "The lease of this key has ended, so nothing was written.",
+  NoSpace: "The cluster has no space left, so nothing was written. The tab Usage shows what " +
+    "fills the quota. Delete data and run 'quorate compact --all', or add space.",
   RequestTooLarge: TOO_LARGE,
   TooLargeToReceive: TOO_LARGE,
   Stopped: "This member has stopped. Start it, or open the page of another member.",
@@ -189,14 +191,13 @@ export async function write(name, base, value, lease) {
     failure: [{ request_range: { key } }],
   });
 
+  const own = value === null ? undefined : { value, revision: Number(header.revision), lease };
+  const current = succeeded ? own : versionOf(responses[0].response_range?.kvs?.[0]);
+
   // This write, or the one that it conflicts with, has outdated the loaded results.
   page.session.results.clear();
-
-  if (!succeeded) return { succeeded, current: versionOf(responses[0].response_range?.kvs?.[0]) };
-  if (value === null) return { succeeded };
-
-  const revision = Number(header.revision);
-  return { succeeded, current: { value, revision, lease } };
+  page.session.written.set(name, current);
+  return { succeeded, current };
 }
 
 // Live results

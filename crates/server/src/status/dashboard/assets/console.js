@@ -276,7 +276,8 @@ function usageView() {
 
 /** Returns the parts of this member's quota, and the largest topics. */
 async function quotaUsage() {
-  const { quota = {}, topics: largest = [] } = await liveCall("inspect/usage", { prefix: "" });
+  const response = await liveCall("inspect/usage", { prefix: "" });
+  const { quota = {}, topics: largest = [], topics_total: allTopics = {} } = response;
   const limit = Number(quota.limit ?? 1);
   const heading = quota.is_disk ? "#Stored data" : "#Memory";
   const cells = (bytes = 0) => [share(Number(bytes), limit), size(bytes)];
@@ -287,9 +288,19 @@ async function quotaUsage() {
 
   return [
     table(["Part", "Share of the quota", heading], parts),
-    largest.length > 0 && table(["Largest topics", "Share of the quota", heading], topicRows),
+    largest.length > 0 && [
+      element("h3", {}, "Largest topics"),
+      table(["Topic", "Share of the quota", heading], topicRows),
+      omissionHint(largest, allTopics, ({ usage = 0 }) => Number(usage)),
+    ],
     hint(`In total: ${size(used)} of ${size(limit)}.`),
   ];
+}
+
+/** Returns a hint if `rows` do not add up to `total`. `bytesOf` returns the size of either. */
+function omissionHint(rows, total, bytesOf) {
+  const rest = rows.reduce((bytes, row) => bytes - bytesOf(row), bytesOf(total));
+  return rest > 0 && hint(`Only the largest are listed. The others use ${size(rest)}.`);
 }
 
 /** Returns a share as a bar and as text. */
@@ -314,6 +325,7 @@ async function spaceUsage() {
   return [
     filter({ prefix: "Prefix" }),
     table(["Largest prefixes", "Share", "#Keys", "#Live", "#History"], rows, "There is no data."),
+    omissionHint(children, total, storedBytes),
     summary,
   ];
 }
@@ -461,13 +473,19 @@ export async function drawConsole() {
   switchTo(view);
 
   // No data is loaded until a member has accepted the visitor.
-  const { caller, results } = page.session;
+  const { caller, results, written } = page.session;
   if (!caller) return;
 
   const content = await VIEWS[view]?.();
   if (drawing !== latestDrawing) return;
 
   patch($("console"), content);
+  written.clear();
+
+  // The visitor's action may have removed the control that had the focus.
+  const hasLostFocus = $("console").ariaBusy && document.activeElement === document.body;
+  if (view && hasLostFocus) $("console").focus({ preventScroll: true });
+
   $("console").ariaBusy = null;
   revealSelectedKey();
 

@@ -21,6 +21,8 @@ import { indent, jsonError } from "./json.js";
 import { page } from "./session.js";
 import { $, code, here, hint } from "./view.js";
 
+const LEASE_DENIED = "You may not write all keys of this lease, so nothing was written.";
+
 // Opening and closing
 
 /**
@@ -280,6 +282,7 @@ function offer(label, force) {
   page.session.change.force = force;
   $("change-force").textContent = label;
   $("change-force").hidden = false;
+  $("change-error").scrollIntoView({ block: "start" });
 
   // Neither a second tap nor a second Enter may accept the offer.
   avoidLastPress($("change-force"));
@@ -381,9 +384,6 @@ async function showConflict(expected, current) {
   await settleExpiry(current);
   if (change !== page.session.change) return;
   offer("Overwrite the other change", () => checkAndSubmit(current));
-
-  // The sentence on the expiry has pushed the other change down.
-  $("change-error").scrollIntoView({ block: "start" });
 }
 
 function describeConflict(expected, current) {
@@ -391,21 +391,27 @@ function describeConflict(expected, current) {
   const isOwn = unconfirmed && unconfirmed.value === current?.value;
 
   if (isOwn) return "The key has the value of your earlier attempt";
+  if (!current && expected?.lease) return "This key has expired, or was deleted";
   if (!current) return "Someone else has deleted this key";
   if (!expected) return "This key already exists";
   return `Someone else has changed this key at revision ${current.revision}`;
 }
 
-/** Shows why a write has failed. If the key's lease has ended, offers a write without it. */
+/** Shows why a write has failed. If its lease may be the cause, offers a write without that. */
 function showFailure({ message, cause }) {
   const { change } = page.session;
-  if (cause !== "LeaseNotFound") {
+
+  // A key can only join a lease if the visitor may write all keys of that lease.
+  const joinsLease = change.chosenLease && change.chosenLease !== change.expected?.lease;
+  const isLeaseDenied = cause === "PermissionDenied" && joinsLease;
+  if (cause !== "LeaseNotFound" && !isLeaseDenied) {
     report(message);
     return;
   }
 
   const value = change.value ?? editedBytes();
-  report(`${message} Without a lease, the key never expires.`, difference(compare("", value)));
+  const reason = isLeaseDenied ? LEASE_DENIED : message;
+  report(`${reason} Without a lease, the key never expires.`, difference(compare("", value)));
   $("change-expiry").textContent = "";
 
   offer("Write without a lease", () => {

@@ -9,9 +9,10 @@ import { expiryChange } from "./expiry.js";
 import { present } from "./formats.js";
 import { highlight, indent, jsonError } from "./json.js";
 import { SCAN_MAX, endOf, scan, visitor } from "./permissions.js";
+import { page } from "./session.js";
 import {
   PAGE, button, card, clip, code, count, element, filter, here, hint, leaseLink, link, pager,
-  plural, route, size,
+  plural, revealListStart, route, size,
 } from "./view.js";
 
 /** The prefix of the keys whose permissions apply to topics and other parts of quorate. */
@@ -146,8 +147,8 @@ class FolderPage {
     this.#depthMark = `${prefix.split("/").length}:`;
 
     const pages = route().all("after");
-    const isOwn = (page) => page.startsWith(this.#depthMark + prefix);
-    this.#otherPages = pages.filter((page) => !isOwn(page));
+    const isOwn = (mark) => mark.startsWith(this.#depthMark + prefix);
+    this.#otherPages = pages.filter((mark) => !isOwn(mark));
 
     /** The name that precedes this page. It is empty on the first page. */
     this.after = pages.find(isOwn)?.slice(this.#depthMark.length) ?? "";
@@ -157,21 +158,22 @@ class FolderPage {
   turnItem(label, after) {
     const ownPage = after ? [this.#depthMark + after] : [];
     const href = here({ after: [...this.#otherPages, ...ownPage] });
-    return outlineItem({ id: label, properties: { href, className: "turn" }, label });
+    const properties = { href, className: "turn", onclick: revealListStart };
+    return outlineItem({ id: label, properties, label });
   }
 }
 
 /** Returns one page of the children of a prefix, with the children of its open folders. */
 async function folderItems(prefix) {
   const open = openFolders();
-  const page = new FolderPage(prefix);
+  const folder = new FolderPage(prefix);
 
-  const request = { prefix: btoa(prefix), after: btoa(page.after), limit: PAGE };
+  const request = { prefix: btoa(prefix), after: btoa(folder.after), limit: PAGE };
   const { children = [], more } = await liveCall("inspect/list", request);
   const items = await Promise.all(children.map((child) => childItem(child, prefix, open)));
 
-  if (more) items.push(page.turnItem("Next page", atob(children.at(-1).name)));
-  if (page.after) items.push(page.turnItem("First page"));
+  if (more) items.push(folder.turnItem("Next page", atob(children.at(-1).name)));
+  if (folder.after) items.push(folder.turnItem("First page"));
   return items;
 }
 
@@ -262,6 +264,7 @@ async function searchResults() {
     items.length > 0 ? outline(items) : hint("No key matches."),
     isAtScanMax && hint(`The search stopped after ${count(SCAN_MAX)} keys, at `, code(last), "."),
     pager("from", last, "", isAtScanMax ? "Search further" : "Next page"),
+    hint("Deleted keys are omitted. For the history of one, enter only its name as the prefix."),
   ];
 }
 
@@ -338,11 +341,18 @@ function presentWithIndentation(value) {
   return { format, text, indented: isJson && indent(text) };
 }
 
+/** Opens a dialog for a key. The `shown` version may precede the visitor's own last write. */
+function beginChange(title, key, shown, wanted) {
+  const { written } = page.session;
+  const base = written.has(key) ? written.get(key) : shown;
+  openDialog(title, { key, base, lease: base?.lease, ...wanted });
+}
+
 function changeButtons(key, base) {
-  const remove = () => openDialog("Delete the key", { key, base, value: null });
+  const remove = () => beginChange("Delete the key", key, base, { value: null, lease: undefined });
 
   return element("p.bar", { key: "bar" },
-    button("Edit", () => openDialog("Edit the key", { key, base, lease: base.lease })),
+    button("Edit", () => beginChange("Edit the key", key, base)),
     element("button.danger", { type: "button", onclick: remove }, "Delete"),
   );
 }
@@ -379,7 +389,7 @@ function versionItem(version, unixMillis, { key, base, canWrite }) {
   const isDeletion = value === undefined;
   const isCurrent = revision === base?.revision;
   const canRevert = canWrite && !isDeletion && !isCurrent;
-  const revert = () => openDialog(`Revert to revision ${revision}`, { key, base, value, lease });
+  const revert = () => beginChange(`Revert to revision ${revision}`, key, base, { value, lease });
 
   let note = "";
   if (isDeletion) {

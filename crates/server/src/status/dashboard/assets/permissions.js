@@ -70,8 +70,9 @@ async function loadVisitor() {
   const rangesByRole = await Promise.all(roles.map(rangesOf));
   const ranges = rangesByRole.flat();
 
+  // Each write of the console also reads, to detect a conflict.
   const readable = rangesWith("READ", ranges);
-  const writable = rangesWith("WRITE", ranges);
+  const writable = rangesWith("WRITE", ranges).flatMap((range) => partsWithin(range, readable));
   return { user, isAdmin, roles, readable, writable };
 }
 
@@ -79,6 +80,15 @@ async function loadVisitor() {
 function rangesWith(access, ranges) {
   const allowed = ranges.filter((range) => range.type.includes(access));
   return allowed.sort((one, other) => (one.from < other.from ? -1 : 1));
+}
+
+/** Returns the parts of a range that lie within other ranges. */
+function partsWithin({ from, to }, others) {
+  const parts = others.map((other) => ({
+    from: [from, other.from].sort()[1],
+    to: [to, other.to].sort()[0],
+  }));
+  return parts.filter((part) => part.from < part.to);
 }
 
 /**
@@ -115,10 +125,8 @@ async function* readableBatches(from, to) {
   // The member rejects a request that exceeds the permissions, so each range is read separately.
   // The cursor never moves back, so a key in overlapping ranges appears only once.
   let cursor = from;
-  for (const range of readable) {
-    // biome-ignore lint/complexity/useMathMinMax: These are strings, which `Math.min` cannot order.
-    const end = range.to < to ? range.to : to;
-    if (cursor < range.from) cursor = range.from;
+  for (const { from: start, to: end } of partsWithin({ from, to }, readable)) {
+    if (cursor < start) cursor = start;
 
     while (cursor < end) {
       const { kvs = [], more } = await call("kv/range", {

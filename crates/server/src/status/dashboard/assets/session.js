@@ -16,6 +16,9 @@ export class Session {
   /** The console's loaded results, by name. See `live`. */
   results = new Map();
 
+  /** The versions that writes have left or found since the console was drawn, by key. */
+  written = new Map();
+
   /** The last `figures` and `record` of events. `isStale` is true if the last load has failed. */
   past = { figures: null, record: null, isStale: false };
 

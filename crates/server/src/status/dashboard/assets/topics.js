@@ -68,7 +68,7 @@ export function topics() {
 
 /** Returns the number in a parameter, or 0 if it has none. */
 function wholeNumber(text) {
-  return /^\d{1,15}$/.test(text) ? Number(text) : 0;
+  return /^\s*\d{1,15}\s*$/.test(text) ? Number(text) : 0;
 }
 
 // Topics

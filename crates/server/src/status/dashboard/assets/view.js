@@ -271,9 +271,11 @@ export function pager(parameter, next, text, nextLabel = "Next page") {
 }
 
 /** Scrolls up to the start of the list that a link turns, because the link is at its end. */
-function revealListStart({ target }) {
-  const section = target.closest("section");
-  if (section.getBoundingClientRect().top < 0) section.scrollIntoView();
+export function revealListStart({ target }) {
+  // A list of keys also scrolls within its section.
+  const list = target.closest("ul, section");
+  list.querySelector("li")?.scrollIntoView({ block: "nearest" });
+  if (list.getBoundingClientRect().top < 0) list.scrollIntoView();
 }
 
 /** Returns the items of the current page as `shown`, and the `links` to other pages. */
