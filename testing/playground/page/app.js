@@ -4,11 +4,13 @@
 // Simulated times are in microseconds.
 
 import * as address from "./address.js";
-import { brokenRule, drawControls, isAtLastStage, scriptName } from "./controls.js";
+import {
+  brokenRule, drawControls, isAnswerPending, isAtLastStage, scriptName,
+} from "./controls.js";
 import * as dialogs from "./dialogs.js";
 import { $, reducedMotion, setText } from "./dom.js";
 import { draw, headline } from "./draw.js";
-import { call } from "./engine.js";
+import { NoResponse, call } from "./engine.js";
 import { parseLesson, parseRun, runLink, screenLink } from "./link.js";
 import * as menu from "./menu.js";
 
@@ -31,8 +33,9 @@ const REPAIR_LESSON = "repair";
 /** The buttons that the keys press. */
 const SHORTCUTS = { p: "play", s: "step", n: "skip" };
 
+/** The state. A task replaces these values and never modifies one, so that it can be undone. */
 const page = {
-  /** The fields of the link, without `do` and `at`. */
+  /** The fields of the link, without `do`, `end` and `at`. */
   fields: new URLSearchParams(),
   /** The actions, each with its time `at` and its `text`. */
   actions: [],
@@ -44,8 +47,6 @@ const page = {
   /** The lesson in progress, with the `position` and the `end` of its current stage. */
   lesson: null,
   isPlaying: false,
-  /** True while the simulator searches for the seed of a lesson. */
-  isPreparing: false,
   /** The rules and the planted bugs, by their names. */
   rules: null,
   patches: null,
@@ -63,12 +64,28 @@ let pendingCount = 0;
 function enqueue(task) {
   pendingCount += 1;
   $("main").ariaBusy = "true";
-  pending = pending.then(task).catch((error) => fail(error.message)).then(onTaskEnded);
+  pending = pending.then(() => attempt(task)).then(onTaskEnded);
+}
+
+/** Runs a task. If it is refused or fails, the run stays as it was, and a banner has the reason. */
+async function attempt(task) {
+  const before = { ...page };
+  try {
+    await task();
+  } catch (error) {
+    Object.assign(page, before);
+    fail(error.message);
+    if (page.view) draw(page, on);
+  }
 }
 
 function onTaskEnded() {
   pendingCount -= 1;
+
+  // A button such as Leave hides itself, and the keyboard needs a place from which to continue.
+  const focused = document.activeElement;
   drawControls(page);
+  if (!focused.checkVisibility()) $("play").focus({ preventScroll: true });
 
   const isClockMoving = page.isPlaying || $("timeline").matches(":active");
   if (page.view) address.save(screenLink(page), isClockMoving);
@@ -77,6 +94,7 @@ function onTaskEnded() {
   if (isIdle) $("main").ariaBusy = "false";
 }
 
+/** Shows a message until the next view. The run pauses, so that the visitor can read it. */
 function fail(message) {
   page.isPlaying = false;
   $("banner").hidden = false;
@@ -112,7 +130,8 @@ async function show(at, verb = "view") {
   page.horizon = Math.max(page.horizon, view.violated_at ?? view.now);
   if (view.is_over) page.isPlaying = false;
 
-  // An open menu describes the previous view.
+  // An open menu and an error describe the previous view.
+  clearError();
   menu.closeMenu();
   draw(page, on);
 }
@@ -154,7 +173,6 @@ function lastTimeBefore(panic) {
 /** Replaces the run by that of a valid link. */
 function adopt(link) {
   Object.assign(page, parseRun(link));
-  page.horizon = page.actions.at(-1)?.at ?? 0;
   page.panic = null;
   page.lesson = null;
   page.isPlaying = false;
@@ -166,22 +184,30 @@ async function visit(link) {
   await open(link);
 }
 
-/** Opens a link. If it is damaged, shows the reason and a new cluster. */
-async function open(link) {
-  clearError();
-
+/** Opens the link in the address bar. If it is damaged, shows the reason and a new cluster. */
+async function openAddress() {
   try {
-    if (link.startsWith("lesson=")) {
-      await begin(parseLesson(link));
-    } else if (link) {
-      await openRun(link);
-    } else {
-      await openRun(DEFAULT_LINK);
-      page.isPlaying = !reducedMotion.matches;
-    }
+    await open(address.read());
   } catch (error) {
-    fail(`${error.message} Below is a new cluster instead.`);
+    // This link may be sound, so the run on the screen must not replace it in the history.
+    if (error instanceof NoResponse) {
+      address.keep();
+      throw error;
+    }
+
     await openRun(DEFAULT_LINK);
+    fail(`${error.message} Below is a new cluster instead.`);
+  }
+}
+
+async function open(link) {
+  if (link.startsWith("lesson=")) {
+    await begin(parseLesson(link));
+  } else if (link) {
+    await openRun(link);
+  } else {
+    await openRun(DEFAULT_LINK);
+    page.isPlaying = !reducedMotion.matches;
   }
 }
 
@@ -208,15 +234,7 @@ async function act(...texts) {
   const before = page.actions;
   const past = before.filter((action) => action.at <= now);
   page.actions = [...past, ...texts.map((text) => ({ at: now, text }))];
-  clearError();
-
-  // Only the simulator parses actions. It rejects the whole link if one is malformed.
-  try {
-    await request(`view ${runLink(page, now)}`);
-  } catch (error) {
-    page.actions = before;
-    throw new Error(error.message.replace("This link is damaged:", "That is not possible:"));
-  }
+  if (texts.length) await checkLastAction();
 
   // The back button restores the discarded actions.
   if (past.length < before.length) address.keep();
@@ -227,33 +245,46 @@ async function act(...texts) {
   await show(now);
 }
 
+/** Throws the reason if the last action is malformed or impossible. Only the simulator knows. */
+async function checkLastAction() {
+  const { error, objection } = await call(`view ${runLink(page, page.view.now)}`);
+  if (error) throw new Error(error.replace("This link is damaged:", "That is not possible:"));
+  if (objection) throw new Error(objection);
+}
+
 // Lessons
 
 /** Opens a lesson at a moment, or else plays a stage. `isBroken` activates its bug, if any. */
 async function begin({ name, isBroken, position = 0, at = null }) {
-  page.isPreparing = true;
   setText($("lesson-text"), "Preparing the run…");
-  const lesson = await request(`lesson ${name}`).finally(() => {
-    page.isPreparing = false;
-  });
+  const lesson = await request(`lesson ${name}`);
   if (!lesson.stages[position]) throw new Error(`This lesson has no stage ${position + 1}.`);
 
-  adopt(lesson.violates && isBroken ? `break=${name}&${lesson.link}` : lesson.link);
+  adopt(lesson.link);
+  if (lesson.violates) setBug(name, isBroken);
   page.lesson = { ...lesson, isBroken };
   page.horizon = lesson.stages.at(-1).end;
-  $("next-rules").open = name === REPAIR_LESSON;
 
   if (at === null) {
     await playStage(position);
   } else {
     await showStageAt(position, at);
   }
+  $("next-rules").open = name === REPAIR_LESSON;
+}
+
+/** Switches a planted bug on or off. The link names it in both cases, so that it can return. */
+function setBug(name, isBroken) {
+  const fields = new URLSearchParams(page.fields);
+  fields.delete(isBroken ? "kept" : "break");
+  fields.set(isBroken ? "break" : "kept", name);
+  page.fields = fields;
 }
 
 /** Shows a moment of a stage. A link from another version may name a time outside of it. */
 async function showStageAt(position, at) {
+  selectStage(position);
   const { lesson } = page;
-  selectStage(lesson, position);
 
   // The timeline also reaches the time before the first stage.
   const earliest = position === 0 ? 0 : stageStart(lesson);
@@ -266,9 +297,9 @@ function leaveLesson() {
   page.lesson = null;
 }
 
-function selectStage(lesson, position) {
-  lesson.position = position;
-  lesson.end = lesson.stages[position].end;
+function selectStage(position) {
+  const { end } = page.lesson.stages[position];
+  page.lesson = { ...page.lesson, position, end };
 }
 
 /** Returns the time at which the current stage begins. */
@@ -278,8 +309,8 @@ function stageStart({ stages, position, start }) {
 
 /** Plays a stage from its start. With reduced motion, shows its end at once. */
 async function playStage(position) {
+  selectStage(position);
   const { lesson } = page;
-  selectStage(lesson, position);
 
   page.isPlaying = !reducedMotion.matches;
   await show(page.isPlaying ? stageStart(lesson) : lesson.end);
@@ -290,11 +321,13 @@ async function playPreviousStage() {
   if (0 < position) await playStage(position - 1);
 }
 
-/** Continues with the first lesson, the next stage, or the choice of another lesson. */
+/** Continues with the first lesson, an answer, the next stage, or the choice of another lesson. */
 async function playNext() {
   const { lesson, contents } = page;
   if (!lesson) {
     await visit(`lesson=${contents[0].name}`);
+  } else if (isAnswerPending(page)) {
+    await move(lesson.end);
   } else if (isAtLastStage(lesson)) {
     dialogs.showLessons(contents, Boolean(lesson.violates), on);
   } else {
@@ -302,7 +335,7 @@ async function playNext() {
   }
 }
 
-/** Repeats a lesson with or without its bug. Outside of a lesson, it only removes the bug. */
+/** Repeats a lesson with or without its bug. Outside of a lesson, the time stays. */
 async function toggleRule() {
   const { lesson } = page;
   if (lesson) {
@@ -311,7 +344,7 @@ async function toggleRule() {
   }
 
   address.keep();
-  page.fields.delete("break");
+  setBug(scriptName(page), page.fields.has("kept"));
   page.panic = null;
   await show(page.view.now);
 }
@@ -369,7 +402,7 @@ async function move(at, verb) {
     leaveLesson();
     await show(view.now);
   } else {
-    selectStage(lesson, position);
+    selectStage(position);
   }
 }
 
@@ -464,19 +497,41 @@ const clicks = {
   share: () => dialogs.showAddress(screenLink(page)),
 };
 
+/** The run that the visitor saw at the last single click, or at the start of a double click. */
+let clickedRun = "";
+
+function runName() {
+  return `${page.lesson?.name} ${page.fields}`;
+}
+
+function onAnyClick({ detail: clickCount }) {
+  if (clickCount <= 1) clickedRun = runName();
+}
+
+/** Runs the task of a button, unless an earlier click has opened another run under the pointer. */
+function onButtonClick(task) {
+  const meantRun = clickedRun;
+  enqueue(async () => {
+    if (!page.view) {
+      await load();
+    } else if (meantRun === runName()) {
+      await task();
+    }
+  });
+}
+
 function addListeners() {
+  addEventListener("click", onAnyClick, { capture: true });
   for (const [id, task] of Object.entries(clicks)) {
-    $(id).addEventListener("click", () => {
-      // A click during the preparation was meant for the previous run.
-      if (!page.isPreparing) enqueue(task);
-    });
+    $(id).addEventListener("click", () => onButtonClick(task));
   }
 
   $("timeline").addEventListener("input", onTimelineInput);
   document.addEventListener("keydown", onKeyDown);
-  addEventListener("hashchange", () => enqueue(() => open(address.read())));
+  addEventListener("hashchange", () => enqueue(page.view ? openAddress : load));
 }
 
+/** Loads the first run. If that fails, the visitor's next click tries again. */
 async function load() {
   const response = await fetch("rules.json");
   const { rules, patches } = await response.json();
@@ -484,7 +539,7 @@ async function load() {
   page.patches = patches;
 
   page.contents = await request("contents");
-  await open(address.read());
+  await openAddress();
 }
 
 addListeners();

@@ -22,6 +22,9 @@ const LINK_WIDTH = 30;
 const CENTRE_X = 260;
 const RADIUS_X = 205;
 
+/** The distance from a member's centre at which a message begins or ends. It covers no text. */
+const DEPARTURE_RADIUS = HALO_RADIUS + 6;
+
 /** The distance of a message from its link. Each direction has a lane of its own. */
 const LANE = 7;
 
@@ -76,11 +79,11 @@ function ellipse(count) {
   return { centreY: 210, radiusY: 162 };
 }
 
-/** Returns the point at a share of the way between two members' edges, `lane` to the right. */
+/** Returns the point at a share of the way between two members, `lane` to the right. */
 function between(from, to, share, lane = 0) {
   const length = Math.hypot(to.x - from.x, to.y - from.y) || 1;
   const direction = { x: (to.x - from.x) / length, y: (to.y - from.y) / length };
-  const distance = RADIUS + (length - 2 * RADIUS) * share;
+  const distance = DEPARTURE_RADIUS + (length - 2 * DEPARTURE_RADIUS) * share;
 
   return {
     x: from.x + direction.x * distance - direction.y * lane,

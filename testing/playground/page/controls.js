@@ -2,7 +2,7 @@
 
 import { $, setText } from "./dom.js";
 
-/** The shortest timeline, in microseconds. */
+/** The shortest timeline outside of a lesson, in microseconds. */
 const TIMELINE_MIN = 1e6;
 
 const INTERACTIVE_TEXT = "Raft keeps the data of several servers equal, even if some of them fail. "
@@ -21,7 +21,7 @@ export function drawControls(page) {
 
   drawLesson(page);
   drawRuleLink(page);
-  drawCitedRules(page.lesson);
+  drawCitedRules(page);
   drawPlayer(page);
 
   $("controls").hidden = !view.is_interactive;
@@ -32,9 +32,21 @@ export function isAtLastStage(lesson) {
   return lesson.position + 1 === lesson.stages.length;
 }
 
+/** Returns whether the stage answers a question, and the run has not reached that answer yet. */
+export function isAnswerPending({ lesson, view }) {
+  const previous = lesson?.stages[lesson.position - 1];
+  return Boolean(previous?.is_question) && view.now < lesson.end;
+}
+
+/** Returns the stage whose text is shown. A question stays until the run has answered it. */
+function shownStage(page) {
+  const { stages, position } = page.lesson;
+  return stages[isAnswerPending(page) ? position - 1 : position];
+}
+
 /** Returns the name of the lesson, or else of the planted bug that remains from one. */
-export function scriptName(page) {
-  return page.lesson?.name ?? page.fields.get("break");
+export function scriptName({ lesson, fields }) {
+  return lesson?.name ?? fields.get("break") ?? fields.get("kept");
 }
 
 /** Returns the name of the rule that the run breaks, if any. */
@@ -50,8 +62,8 @@ function drawRuleLink(page) {
 }
 
 /** Marks the rules for nextIndex that the stage needs. A low window has room only for those. */
-function drawCitedRules(lesson) {
-  const cites = lesson?.stages[lesson.position].cites ?? [];
+function drawCitedRules(page) {
+  const cites = page.lesson ? shownStage(page).cites : [];
   const list = $("next-rules").querySelector("ol");
 
   // Within a stage, the visitor may scroll to the other rules.
@@ -64,7 +76,7 @@ function drawCitedRules(lesson) {
   list.scrollTop = list.querySelector(".cited")?.offsetTop ?? 0;
 }
 
-function drawPlayer({ view, isPlaying, horizon }) {
+function drawPlayer({ view, isPlaying, horizon, lesson }) {
   setText($("play"), isPlaying ? "Pause" : "Play");
   for (const id of ["play", "step", "skip"]) {
     $(id).ariaDisabled = String(view.is_over);
@@ -72,7 +84,7 @@ function drawPlayer({ view, isPlaying, horizon }) {
 
   // The browser clamps the value to the maximum, so the maximum must come first.
   const timeline = $("timeline");
-  timeline.max = Math.max(horizon, TIMELINE_MIN);
+  timeline.max = lesson ? horizon : Math.max(horizon, TIMELINE_MIN);
   timeline.value = view.now;
   timeline.ariaValueText = $("clock").textContent;
 }
@@ -86,7 +98,7 @@ function drawLesson(page) {
   $("lesson").classList.toggle("broken", isBroken);
   drawLessonButtons(page.lesson, bug, isBroken);
 
-  const { title, position, text } = page.lesson ? stageTexts(page.lesson) : clusterTexts(page, bug);
+  const { title, position, text } = page.lesson ? stageTexts(page) : clusterTexts(page, bug);
   const ruleState = isBroken ? " · the rule is broken" : " · the rule is in force";
   setText($("lesson-title"), title);
   setText($("lesson-position"), bug ? position + ruleState : position);
@@ -115,8 +127,9 @@ function nextLabel(lesson) {
   return isAtLastStage(lesson) ? "Another lesson" : "Next";
 }
 
-function stageTexts({ title, stages, position, isBroken }) {
-  const stage = stages[position];
+function stageTexts(page) {
+  const { title, stages, position, isBroken } = page.lesson;
+  const stage = shownStage(page);
   return {
     title,
     position: `${position + 1} of ${stages.length}`,

@@ -6,13 +6,16 @@ import { isNative } from "./backend.js";
 let module;
 let instance;
 
+/** The failure of a request that the simulator has not answered. The request may be valid. */
+export class NoResponse extends Error {}
+
 /** Returns the response to a request. It has the field `error` or `panic` if the request failed. */
 export async function call(request) {
   try {
     return isNative ? await callProgram(request) : await callModule(request);
   } catch (error) {
     const advice = isNative ? "Is 'cargo playground' still running?" : "Reload the page.";
-    return { error: `The simulator does not respond (${error.message}). ${advice}` };
+    throw new NoResponse(`The simulator does not respond (${error.message}). ${advice}`);
   }
 }
 

@@ -3,6 +3,9 @@
 //   seed=1&members=3&do=500000.stop.1&at=600000       a run, as `src/link.rs` defines it
 //   lesson=repair                                     a lesson, which plays from its start
 //   lesson=ack-before-sync&rule=kept&stage=2&at=400   a moment of a lesson, here without its bug
+//
+// In a run, `end` is the end of the timeline after a rewind. `kept` takes the place of `break`
+// while the visitor has switched that planted bug off.
 
 const LESSON_FORMAT = /^lesson=([^&]*)(&rule=kept)?(?:&stage=(\d+)(?:&at=(\d+))?)?$/;
 
@@ -12,31 +15,40 @@ export function screenLink(page) {
 
   // The screen shows the moment before a panic, but only the panic's own time reproduces it.
   const at = panic && view.is_over ? panic.at : view.now;
-  if (!lesson) return runLink(page, at);
+  if (!lesson) return runLink(page, at, timelineEnd(page, at));
 
   const rule = lesson.isBroken ? "" : "&rule=kept";
   return `lesson=${lesson.name}${rule}&stage=${lesson.position + 1}&at=${at}`;
 }
 
+/** Returns the end of the timeline, unless it follows from the actions and the time `at`. */
+function timelineEnd({ actions, horizon }, at) {
+  const implied = Math.max(at, actions.at(-1)?.at ?? 0);
+  return implied < horizon ? horizon : null;
+}
+
 /** Returns the link of the run at a time, in the form that the simulator understands. */
-export function runLink({ fields, actions }, at) {
+export function runLink({ fields, actions }, at, end = null) {
   const parts = [...fields].map(([name, value]) => `${name}=${value}`);
   if (actions.length) {
     const texts = actions.map((action) => `${action.at}.${action.text}`);
     parts.push(`do=${texts.join("~")}`);
   }
 
+  if (end) parts.push(`end=${end}`);
   parts.push(`at=${at}`);
   return parts.join("&");
 }
 
-/** Returns the `fields` and the `actions` of a link that the simulator has accepted. */
+/** Returns the `fields`, `actions` and `horizon` of a link that the simulator has accepted. */
 export function parseRun(link) {
   const fields = new URLSearchParams(link);
   const texts = (fields.get("do") ?? "").split("~").filter(Boolean);
-  fields.delete("do");
-  fields.delete("at");
-  return { fields, actions: texts.map(parseAction) };
+  const actions = texts.map(parseAction);
+  const horizon = Math.max(Number(fields.get("end")), actions.at(-1)?.at ?? 0);
+
+  for (const name of ["do", "end", "at"]) fields.delete(name);
+  return { fields, actions, horizon };
 }
 
 function parseAction(text) {

@@ -123,13 +123,13 @@ function logRows(members, leader) {
 function logRow(member, indexes, leader) {
   const peer = progressOf(leader, member);
   const cell = (index) =>
-    element("td", {}, slotBox(member, index, indexes[0], leader), markers(peer, index));
+    element("td", {}, slotBox(member, index, indexes, leader), markers(peer, index));
 
   return element("tr", { className: member.role }, rowHeading(member), ...indexes.map(cell));
 }
 
-/** Returns the content of a log at an index. `first` is the first shown index. */
-function slotBox(member, index, first, leader) {
+/** Returns the content of a log at an index. `indexes` are those of all columns. */
+function slotBox(member, index, indexes, leader) {
   if (index <= member.base) {
     return element("span", { className: "entry snapshot", title: "in the snapshot" }, "snap");
   }
@@ -137,9 +137,10 @@ function slotBox(member, index, first, leader) {
   const entry = member.entries.find((candidate) => candidate.index === index);
   if (entry) return entryBox(member, entry, leader);
 
-  // A log that ends before the first column would otherwise look empty.
-  const endsEarlier = index === first && 0 < member.last;
-  return element("span", { className: "gap" }, endsEarlier ? `ends at ${member.last}` : "");
+  // A short log would look empty if its entries precede the columns, or are scrolled out of view.
+  const isFarBehind = index === indexes.at(-1) && member.last + COLUMNS_MIN < index;
+  const isEndHidden = 0 < member.last && (index === indexes[0] || isFarBehind);
+  return element("span", { className: "gap" }, isEndHidden ? `ends at ${member.last}` : "");
 }
 
 /** Returns the line below an entry, which shows whether the leader's variables point at it. */

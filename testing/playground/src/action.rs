@@ -1,5 +1,6 @@
 //! The visitor's actions, and their text in a link: words with dots between them.
 
+use std::collections::BTreeSet;
 use std::fmt;
 use std::str::FromStr;
 
@@ -25,7 +26,7 @@ pub(super) enum Action {
     /// Drops or delays a message on a link. `position` orders the link's messages by arrival.
     Message { from: usize, to: usize, position: usize, is_dropped: bool },
     /// Separates these members from all others.
-    Partition(Vec<usize>),
+    Partition(BTreeSet<usize>),
     /// Restores all links.
     Heal,
     /// Adds a learner.

@@ -1,5 +1,7 @@
 //! The effects of the visitor's actions. An impossible action changes nothing, and has a reason.
 
+use std::collections::BTreeSet;
+
 use bytes::Bytes;
 use quorate_proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest};
 use quorate_proto::v1::{AppendRequest, CreateTopicRequest, TakeRequest};
@@ -50,7 +52,8 @@ struct Arrival {
 
 impl Run {
     pub(super) fn apply(&mut self, action: &Action) {
-        if let Err(reason) = self.try_apply(action) {
+        self.objection = self.try_apply(action).err();
+        if let Some(reason) = self.objection.clone() {
             self.note(Level::Refused, None, reason, Rule::Faults);
         }
     }
@@ -252,7 +255,7 @@ impl Run {
     }
 
     /// Separates a group from all other members, including those that are added later.
-    fn partition(&mut self, group: &[usize]) -> Applied {
+    fn partition(&mut self, group: &BTreeSet<usize>) -> Applied {
         self.set_links(true, |from, to| group.contains(&from) != group.contains(&to))?;
 
         // The menu offers no such group, but a link or a random action can have one.

@@ -5,7 +5,8 @@
 //! seed=17&profile=standard&at=violation
 //! ```
 //!
-//! Times are in microseconds. `at` is last, so a truncated link is detected.
+//! Times are in microseconds. `at` is last, so a truncated link is detected. The fields `end` and
+//! `kept` have no effect on the run, and only the page reads them (`page/link.js`).
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -169,6 +170,11 @@ impl FromStr for Link {
             Cluster::Interactive { members: number("members", take("members")?, 1, MEMBERS_MAX)? }
         };
         let bug = take("break").ok().map(str::to_owned);
+
+        fields.remove("kept");
+        if let Some(end) = fields.remove("end") {
+            number("end", end, 0, TIME_MAX)?;
+        }
 
         if let Some(name) = fields.keys().next() {
             return Err(format!("“{name:.40}” is unknown here"));

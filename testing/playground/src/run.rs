@@ -39,6 +39,8 @@ pub(super) struct Run {
     pub(super) simulation: Simulation,
     /// The visitor's past actions.
     pub(super) actions: Vec<TimedAction>,
+    /// The reason why the last of `actions` was impossible, if it was.
+    pub(super) objection: Option<String>,
     pub(super) random: Random,
     /// The time of the next random action.
     pub(super) random_at: Time,
@@ -87,6 +89,7 @@ impl Run {
             setup,
             simulation,
             actions: Vec::new(),
+            objection: None,
             requests: Vec::new(),
             attempts: Vec::new(),
             sendings: VecDeque::new(),

@@ -204,6 +204,46 @@ fn a_partition_with_all_members_on_one_side_claims_no_separation() {
 }
 
 #[test]
+fn a_partition_names_each_member_once() {
+    let link = "seed=1&members=3&do=5.partition.1.1&at=5";
+    let steps = view(&mut Playground::default(), link).steps;
+
+    let text = "A partition separates n1 from the others.";
+    assert!(steps.iter().any(|step| step.text == text), "{steps:?}");
+}
+
+#[test]
+fn a_view_objects_only_to_the_last_action() {
+    let objection = |actions: &str| {
+        view(&mut Playground::default(), &format!("seed=1&members=3&do={actions}&at=5")).objection
+    };
+
+    assert_eq!(objection("5.heal").unwrap(), "That changes no link.");
+    assert_eq!(objection("5.heal~5.cut.1.2"), None);
+}
+
+/// Returns the view at the end of a lesson's stage. The first stage has the number 1.
+fn end_of_stage(lesson: &str, stage: usize) -> view::View {
+    let recorded = lessons::record(lesson).unwrap();
+    let link = format!("{}&at={}", recorded.link, recorded.stages[stage - 1].end);
+    view(&mut Playground::default(), &link)
+}
+
+#[test]
+fn a_joint_membership_tells_a_lost_disk_from_its_replacement() {
+    let steps = end_of_stage("recovery", 5).steps;
+
+    let text = "the old voters (n1 n2 the lost n3) and the new ones (n1 n2 n3)";
+    assert!(steps.iter().any(|step| step.text.contains(text)), "{steps:?}");
+}
+
+#[test]
+fn figure_8_shows_the_refusals_that_it_describes() {
+    let tally = end_of_stage("old-entry", 6).members.swap_remove(4).tally.unwrap();
+    assert!(2 <= tally.refused.len(), "{tally:?}");
+}
+
+#[test]
 fn the_data_says_what_it_leaves_out() {
     let puts = (0..103).map(|key| format!("~500000.ask.1.put.k{key}.1"));
     let sends = (0..9).map(|_| "~600000.ask.1.send.q.m".to_owned());

@@ -1,7 +1,7 @@
 //! The sentences about entries, replies and commits.
 
 use quorate_raft::{
-    EntryId, Event as Core, IgnoreReason, Index, Membership, Message, RoleName, VoteResult,
+    EntryId, Event as Core, IgnoreReason, Index, Membership, Message, NodeId, RoleName, VoteResult,
 };
 use quorate_replica::Append;
 
@@ -53,7 +53,7 @@ impl Narrator<'_> {
             Core::MembershipChanged { index } if self.raft.is_leader() && Index::new(1) < index => {
                 let Membership { incoming, outgoing, .. } = self.raft.membership();
                 let new = list(incoming.iter().copied());
-                let old = list(outgoing.iter().copied());
+                let old = old_voters(self.raft.membership());
 
                 if outgoing.is_empty() {
                     step!(
@@ -68,7 +68,7 @@ impl Narrator<'_> {
                         Key,
                         Joint,
                         "appends a joint membership as entry {index}, which needs majorities of \
-                         both {old}, and {new}"
+                         both the old voters ({old}) and the new ones ({new})"
                     );
                 }
             }
@@ -244,4 +244,14 @@ impl Narrator<'_> {
             text.insert_str(text.len() - 1, ", and applies up to there");
         }
     }
+}
+
+/// Lists the old voters of a joint membership. A lost disk has the same number as its replacement.
+fn old_voters(membership: &Membership) -> String {
+    let name = |old: &NodeId| {
+        let is_replacement = |new: &NodeId| new != old && new.value() == old.value();
+        let prefix = if membership.incoming.iter().any(is_replacement) { "the lost " } else { "" };
+        format!("{prefix}n{}", old.value())
+    };
+    Vec::from_iter(membership.outgoing.iter().map(name)).join(" ")
 }

@@ -349,7 +349,11 @@ const OLD_ENTRY: &[Stage] = &[
         "n1 stops, and n5 returns and asks for support. Any two majorities share a member, so n5 \
          needs the vote of a log that ends in term 3. Its own ends in term 2. So n5 is refused, \
          and can never win without x=1.",
-        &[Do("stop.1 heal start.5"), Until(|view| view.has_step("ends in term 3, not 2"))],
+        &[
+            Do("stop.1 heal start.5"),
+            Until(|view| view.has_step("ends in term 3, not 2")),
+            Until(|view| 2 <= view.refusals(5)),
+        ],
     ),
     stage(
         "Another member wins, and replaces entry 3 of n5 with x=1. To see a committed write get \

@@ -234,7 +234,8 @@ const SECOND_VOTE: &[Stage] = &[
     .or_kept(
         "n1 restarts, and the request of n3 reaches it. It finds its vote on its disk, and \
          refuses. n3 cannot win term 2.",
-    ),
+    )
+    .without_epilogue(),
 ];
 
 const OLDER_LOG: &[Stage] = &[

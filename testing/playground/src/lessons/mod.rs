@@ -23,7 +23,7 @@ const SEEDS_MAX: u64 = 200;
 /// The time within which a condition must come true.
 const WAIT_MAX: Time = 3 * SECOND;
 
-/// The time for which a run continues past its violation, if its rule is in force.
+/// The usual time for which a run continues past its violation, if its rule is in force.
 const EPILOGUE: Time = SECOND / 2;
 
 struct Script {
@@ -45,6 +45,10 @@ struct Stage {
     kept: Option<&'static str>,
     /// The numbers of the rules for nextIndex that the stage needs. The page keeps them in view.
     cites: &'static [usize],
+    /// True if the text asks for a prediction. The next text appears once its stage has ended.
+    is_question: bool,
+    /// The time for which the stage continues past a violation, if the rule is in force.
+    epilogue: Time,
     moves: &'static [Move],
 }
 
@@ -57,7 +61,7 @@ enum Move {
 }
 
 const fn stage(text: &'static str, moves: &'static [Move]) -> Stage {
-    Stage { text, kept: None, cites: &[], moves }
+    Stage { text, kept: None, cites: &[], is_question: false, epilogue: EPILOGUE, moves }
 }
 
 impl Stage {
@@ -67,6 +71,15 @@ impl Stage {
 
     const fn citing(self, cites: &'static [usize]) -> Self {
         Self { cites, ..self }
+    }
+
+    const fn asking(self) -> Self {
+        Self { is_question: true, ..self }
+    }
+
+    /// Ends the stage at the time of its violation, by which the rule has had its whole effect.
+    const fn without_epilogue(self) -> Self {
+        Self { epilogue: 0, ..self }
     }
 }
 
@@ -98,6 +111,11 @@ impl View {
 
     fn has_step(&self, text: &str) -> bool {
         self.steps.iter().any(|step| step.text.contains(text))
+    }
+
+    /// Returns the number of refusals in the tally of a member.
+    fn refusals(&self, number: usize) -> usize {
+        self.n(number).tally.as_ref().map_or(0, |tally| tally.refused.len())
     }
 
     fn has_no_warning(&self) -> bool {
@@ -139,6 +157,7 @@ pub(super) struct RecordedStage {
     text: &'static str,
     kept: &'static str,
     cites: &'static [usize],
+    is_question: bool,
     pub(super) end: Time,
 }
 
@@ -205,16 +224,19 @@ impl Script {
         let start = run.now();
 
         let mut stages = Vec::new();
-        for (stage, Stage { text, kept, cites, moves }) in (1..).zip(self.stages) {
+        for (stage, page) in (1..).zip(self.stages) {
+            let Stage { text, kept, cites, is_question, epilogue, moves } = *page;
+
             // The view at the end of a stage must not include the actions of the next one.
             run.advance(run.now() + 1);
             run.play(moves, &mut actions).map_err(|position| FailedMove { stage, position })?;
 
-            let epilogue = if run.is_over() { EPILOGUE } else { 0 };
+            let epilogue = if run.is_over() { epilogue } else { 0 };
             stages.push(RecordedStage {
                 text,
                 kept: kept.unwrap_or(text),
                 cites,
+                is_question,
                 end: run.now() + epilogue,
             });
         }

@@ -47,12 +47,14 @@ pub(super) const REPAIR: &[Stage] = &[
          3. Use rule 2: which hint will n2 return?",
         &[Do("stop.1 start.2"), Until(|view| view.n(3).is_leader() && view.n(3).term == 4)],
     )
+    .asking()
     .citing(&[1, 2]),
     stage(
         "n2 has no entry 6, so it rejects. Its last entry with index ≤ 6 and term ≤ 3 is entry 5, \
          of term 2. That is the hint. Use rule 3: what will nextIndex[n2] be?",
         &[Until(|view| view.has_step("no entry 6 of term 3"))],
     )
+    .asking()
     .citing(&[3]),
     stage(
         "The last entry of n3 with index ≤ 5 and term ≤ 2 is entry 4, so nextIndex[n2] is 5. The \
@@ -60,6 +62,7 @@ pub(super) const REPAIR: &[Stage] = &[
          Predict the next hint, and the next nextIndex.",
         &[Until(|view| repaired(view).is_some_and(|peer| peer.next_index == 5))],
     )
+    .asking()
     .citing(&[2, 3]),
     stage(
         "Entry 4 of n2 is from term 2, so n2 rejects again. Its last entry with index ≤ 4 and term \
@@ -67,6 +70,7 @@ pub(super) const REPAIR: &[Stage] = &[
          2 and prevLogTerm 1?",
         &[Until(|view| repaired(view).is_some_and(|peer| peer.next_index == 3))],
     )
+    .asking()
     .citing(&[2, 3]),
     stage(
         "Both logs have entry 2 of term 1, so n2 accepts. It deletes its entries 3 to 5, syncs the \
@@ -74,6 +78,7 @@ pub(super) const REPAIR: &[Stage] = &[
          nextIndex[n2] be?",
         &[Until(|view| view.n(2).last == 3 && view.n(2).durable == 3)],
     )
+    .asking()
     .citing(&[4, 5]),
     stage(
         "matchIndex[n2] is 3, which makes nextIndex[n2] 4, as in the paper. But n3 is now \

@@ -44,6 +44,8 @@ pub(super) struct View {
     pub(super) has_random_faults: bool,
     /// The time of the violation, if the link asks for it.
     pub(super) violated_at: Option<Time>,
+    /// The reason why the visitor's last action was impossible, if it was.
+    pub(super) objection: Option<String>,
     pub(super) members: Vec<Member>,
     /// The names of the voters, and of the old voters during a change, as the newest log has them.
     pub(super) voters: [Vec<String>; 2],
@@ -146,6 +148,7 @@ impl Run {
             is_interactive: self.setup.is_interactive(),
             has_random_faults: self.random_at < NEVER,
             violated_at: None,
+            objection: self.objection.clone(),
             members,
             voters: self.voters(),
             cuts: self.cuts(&present),

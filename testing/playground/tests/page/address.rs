@@ -5,10 +5,11 @@ use std::env;
 use super::{CLUSTER, IDLE, PLAIN, PROGRAM, Page};
 
 /// The parts of the page that a link must reproduce.
-const SCREEN: &str = "#error, #lesson h2, #lesson-text, #clock, #hash, #state, #steps li";
+pub(super) const SCREEN: &str =
+    "#error, #lesson h2, #lesson-text, #clock, #hash, #state, #steps li";
 
 impl Page {
-    fn link(&mut self) -> String {
+    pub(super) fn link(&mut self) -> String {
         self.browser.text("location.hash.slice(1)")
     }
 
@@ -19,14 +20,14 @@ impl Page {
     }
 
     #[track_caller]
-    fn survives_reload(&mut self) {
+    pub(super) fn survives_reload(&mut self) {
         let before = self.text(SCREEN);
         self.reload();
         assert_eq!(self.text(SCREEN), before, "{}", self.link());
     }
 
     /// Presses the browser's button `back` or `forward`, and waits for the run of that entry.
-    fn travel(&mut self, direction: &str) {
+    pub(super) fn travel(&mut self, direction: &str) {
         // The page has added its listener earlier, so it is busy by the time that this one runs.
         self.browser.value(&format!(
             "new Promise((done) => {{
@@ -89,7 +90,7 @@ fn a_reload_keeps_the_moment_of_a_lesson() {
 
         page.click("#close");
         page.click("#next");
-        assert_eq!(page.text("#lesson-position"), "9 of 10");
+        assert_eq!(page.text("#lesson-position"), "8 of 10");
         assert_eq!(page.browser.errors(), [""; 0]);
     }
 }
@@ -142,6 +143,17 @@ fn the_back_button_returns_to_the_visitors_run() {
     page.act("stop.3", "n3 syncs its disk and stops");
     page.travel("back");
     assert!(page.link().ends_with(".stop.2&at=400000"), "{}", page.link());
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn a_reload_after_a_rewind_keeps_the_end_of_the_timeline() {
+    let mut page = Page::start(PLAIN, None);
+    page.open("seed=1&members=3&do=500000.stop.2&at=3000000");
+    page.seek(400_000);
+
+    page.survives_reload();
+    assert_eq!(page.browser.text("document.getElementById('timeline').max"), "3000000");
 }
 
 #[test]

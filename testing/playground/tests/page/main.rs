@@ -6,7 +6,9 @@
 
 mod address;
 mod figure_2;
+mod lessons;
 mod menus;
+mod refusals;
 mod visibility;
 
 use std::io::Cursor;

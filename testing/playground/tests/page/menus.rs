@@ -40,15 +40,23 @@ impl Page {
 
     /// Clicks with the pointer on whichever element is in the middle of this one.
     fn point_at(&mut self, selector: &str) {
+        self.click_repeatedly(selector, 1);
+    }
+
+    /// Clicks like `point_at`, and then again in the same place, as in a double click.
+    pub(super) fn click_repeatedly(&mut self, selector: &str, clicks: u32) {
         let area = self.area(selector);
         let x = area.left.midpoint(area.right);
         let y = area.top.midpoint(area.bottom);
 
-        for kind in ["mousePressed", "mouseReleased"] {
-            let event = json!({ "type": kind, "x": x, "y": y, "button": "left", "clickCount": 1 });
-            self.browser.call("Input.dispatchMouseEvent", event);
+        for count in 1..=clicks {
+            for kind in ["mousePressed", "mouseReleased"] {
+                let event =
+                    json!({ "type": kind, "x": x, "y": y, "button": "left", "clickCount": count });
+                self.browser.call("Input.dispatchMouseEvent", event);
+            }
+            self.browser.wait_for(IDLE);
         }
-        self.browser.wait_for(IDLE);
     }
 
     fn press(&mut self, key: &str) {
@@ -107,6 +115,11 @@ fn the_keyboard_opens_a_menu_and_returns_to_its_subject() {
     page.press("Enter");
     let label = page.browser.text("document.activeElement.ariaLabel");
     assert_eq!(label, "The link between n1 and n2 is cut");
+
+    page.click("#next");
+    page.with("#leave", "it.focus()");
+    page.press("Enter");
+    assert_eq!(page.browser.text("document.activeElement.id"), "play");
 }
 
 #[test]

@@ -19,8 +19,9 @@ const HIDDEN_PARTS: &str = "{
     const isVisible = (part) => {
         const area = part.getBoundingClientRect();
         const frame = part.parentElement.closest('[tabindex]') ?? document.body;
+        const card = part.closest('.card');
         return isInside(area, new DOMRect(0, 0, innerWidth, innerHeight))
-            && isInside(area, frame.getBoundingClientRect());
+            && [frame, card].every((outer) => isInside(area, outer.getBoundingClientRect()));
     };
     [...document.querySelectorAll(parts)].filter((part) => !isVisible(part))
         .map((part) => part.id || part.textContent).join(' | ')
@@ -28,7 +29,7 @@ const HIDDEN_PARTS: &str = "{
 
 impl Page {
     #[track_caller]
-    fn shows_all_parts(&mut self) {
+    pub(super) fn shows_all_parts(&mut self) {
         for (width, height) in WINDOWS {
             self.browser.size(width, height);
             let place = self.text("#lesson h2");
@@ -95,6 +96,72 @@ fn ten_keys_are_all_shown_and_leave_the_logs_in_view() {
     assert_eq!(page.text("#data dd").matches("key").count(), 10);
     let hidden = page.browser.text(HIDDEN_PARTS);
     assert!(!hidden.contains("key9") && !hidden.contains("data"), "{hidden}");
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn an_election_of_seven_moves_no_button_and_hides_no_list() {
+    let mut page = Page::start(PLAIN, None);
+    page.browser.size(WINDOWS[0].0, WINDOWS[0].1);
+    let actions = (1..=7).map(|number| format!("~500000.isolate.{number}"));
+    let link = format!("seed=1&members=7&do=21000.timeout.1{}", String::from_iter(actions));
+
+    let place = "document.getElementById('skip').getBoundingClientRect().top";
+    page.open(&format!("{link}&end=3000000&at=400000"));
+    let before = page.browser.value(place);
+
+    page.seek(3_000_000);
+    assert_eq!(page.text("#tallies b").lines().count(), 7);
+    assert_eq!(page.browser.value(place), before);
+
+    // So many tallies have to scroll.
+    let hidden = page.browser.text(HIDDEN_PARTS);
+    assert_eq!(hidden.replace("tallies", ""), "");
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn a_lagging_log_names_its_end_in_view() {
+    let mut page = Page::start(PLAIN, None);
+    page.browser.size(WINDOWS[0].0, WINDOWS[0].1);
+
+    // The log ends within the columns, and then before them.
+    for count in [18, 40] {
+        let puts = "~500000.ask.1.put.x.1".repeat(count);
+        page.open(&format!("seed=1&members=3&do=21000.timeout.1~500000.stop.3{puts}&at=5000000"));
+
+        let last_cell = "#logs .down td:last-child";
+        assert_eq!(page.text(last_cell), "ends at 2");
+        let is_in_view = format!(
+            "document.querySelector('{last_cell}').getBoundingClientRect().right < innerWidth"
+        );
+        assert_eq!(page.browser.value(&is_in_view), true);
+    }
+}
+
+#[test]
+#[ignore = "needs Chromium"]
+fn no_message_covers_the_texts_of_a_new_leader() {
+    const COVERED: &str = "{
+        const all = (selector) => [...document.querySelectorAll(selector)];
+        const overlap = (one, other) => one.left < other.right && other.left < one.right
+            && one.top < other.bottom && other.top < one.bottom;
+        const messages = all('.message').map((node) => node.getBoundingClientRect());
+        all('.member.leader text')
+            .filter((text) => messages.some((area) => overlap(area, text.getBoundingClientRect())))
+            .map((text) => text.textContent).join()
+    }";
+
+    let mut page = Page::start(PLAIN, None);
+    page.browser.size(WINDOWS[0].0, WINDOWS[0].1);
+    page.prefer("light", "no-preference");
+
+    // Each of these stages ends with an election, whose winner has just sent its messages.
+    for stage in ["election&stage=5", "crash&stage=3", "repair&stage=4", "old-entry&stage=3"] {
+        page.open(&format!("lesson={stage}&at=99000000"));
+        assert_ne!(page.text(".message"), "", "{stage}");
+        assert_eq!(page.browser.text(COVERED), "", "{stage}");
+    }
 }
 
 #[test]
