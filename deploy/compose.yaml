@@ -7,9 +7,6 @@
 
 x-member: &member
   image: ${QUORATE_IMAGE:-quorate}
-  build:
-    context: ..
-    dockerfile: deploy/Dockerfile
   restart: unless-stopped
   # Allows time for a leadership transfer.
   stop_grace_period: 30s
@@ -32,6 +29,10 @@ x-environment: &environment
 services:
   n1:
     <<: *member
+    # The other members use this image. Parallel builds of one tag can collide.
+    build:
+      context: ..
+      dockerfile: deploy/Dockerfile
     environment:
       <<: *environment
       QUORATE_NAME: n1
@@ -41,6 +42,7 @@ services:
     volumes: ["n1:/var/lib/quorate"]
   n2:
     <<: *member
+    pull_policy: never
     environment:
       <<: *environment
       QUORATE_NAME: n2
@@ -50,6 +52,7 @@ services:
     volumes: ["n2:/var/lib/quorate"]
   n3:
     <<: *member
+    pull_policy: never
     environment:
       <<: *environment
       QUORATE_NAME: n3

@@ -68,6 +68,16 @@ fn assignments(map: &Yaml) -> String {
     map.as_hash().unwrap().iter().map(line).collect()
 }
 
+/// Compose builds its services in parallel, and two exports of one tag can collide.
+#[test]
+fn only_one_service_builds_the_image() {
+    let file = yaml(COMPOSE);
+    let builds = |service: &&Yaml| {
+        [&service["build"], &service["<<"]["build"]].iter().any(|build| !build.is_badvalue())
+    };
+    assert_eq!(file["services"].as_hash().unwrap().values().filter(builds).count(), 1);
+}
+
 #[test]
 fn compose_is_healthy_under_mutual_tls() {
     let mut site = Site::quorate();
