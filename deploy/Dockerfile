@@ -23,7 +23,7 @@ FROM ${LAYOUT_BASE} AS layout
 RUN mkdir -p /layout/usr/local/bin && cd /layout && \
     volumes="var/lib/quorate var/lib/etcd bitnami/etcd" && \
     mkdir -p $volumes && chown 65532:0 $volumes && chmod 775 $volumes && \
-    ln -s quorate usr/local/bin/etcd && ln -s quorate usr/local/bin/etcdctl
+    for name in etcd etcdctl etcdutl; do ln -s quorate usr/local/bin/$name || exit; done
 
 FROM ${RUNTIME_BASE} AS member
 COPY --from=layout /layout/ /

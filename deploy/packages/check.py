@@ -338,7 +338,10 @@ def check_dropin(work):
     for has_entry in [True, False]:
         it = Container(work, "-root", volume="etcd")
         command = [*(it.entry if has_entry else []), "etcd", "--data-dir", "/etcd"]
-        it.serve(command, "etcd", ["etcdctl", "--endpoints", it.url, "endpoint", "health"])
+        etcdctl = ["etcdctl", "--endpoints", it.url]
+        save = [*etcdctl, "snapshot", "save", f"/etcd/{has_entry}.db"]
+        status = ["etcdutl", "snapshot", "status", save[-1]]
+        it.serve(command, "etcd", [*etcdctl, "endpoint", "health"], save, status)
 
     it = Container(work, volume="bitnami/etcd")
     it.serve([*it.entry, "serve"], "bitnami/etcd/data", ["quorate", "probe"])
