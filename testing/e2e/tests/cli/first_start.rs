@@ -393,6 +393,7 @@ fn a_member_without_its_disk_serves_nothing_older_than_its_own_archive() {
     member.flags = vec![format!("--backup-url={first}")];
     archive_and_lose_disk(member, "old");
     assert_refused(&mut member.command(), member, "already has a continuous backup");
+    assert_refused(&mut member.command(), member, "(in the chart: startFromSnapshot)");
 
     member.flags = vec![format!("--backup-url={second}"), format!("--initial-restore={first}")];
     archive_and_lose_disk(member, "new");

@@ -68,8 +68,9 @@ fn advice_for_empty_cluster(url: &str) -> String {
         "this member would bootstrap an empty cluster, but its --backup-url already has a \
          continuous backup. Check that the data directory is mounted, and start any member that \
          still has data. To restore that backup, start all initial members with --initial-restore \
-         {url}. For an empty cluster, give them another --backup-url, or begin a new archive there \
-         with --backup-new-archive (in the chart: backup.newArchive)"
+         {url} (in the chart: startFromSnapshot). For an empty cluster, give them another \
+         --backup-url, or begin a new archive there with --backup-new-archive (in the chart: \
+         backup.newArchive)"
     )
 }
 
@@ -109,7 +110,7 @@ fn find_newer_than(
     Ok(Some(format!(
         "this member would restore {source}, which ends with {restored}. But its --backup-url has \
          the newer archive {url}, which ends with {point}. To restore that one, pass it to \
-         --initial-restore. To return to the older one, choose another --backup-url, or add \
-         --backup-new-archive (in the chart: backup.newArchive)"
+         --initial-restore (in the chart: startFromSnapshot). To return to the older one, choose \
+         another --backup-url, or add --backup-new-archive (in the chart: backup.newArchive)"
     )))
 }
