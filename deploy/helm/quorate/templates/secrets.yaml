@@ -17,6 +17,12 @@ immutable: true
 data: {{- toYaml .data | nindent 2 }}
 {{- end }}
 
+{{- /* Yields the subject key identifier of a certificate: the bytes after its OID. */}}
+{{- define "quorate.keyIdentifier" }}
+{{- $der := regexReplaceAll `-----[A-Z ]+-----|\s` . "" | b64dec }}
+{{- splitList "\x06\x03\x55\x1d\x0e" $der | last | trunc 24 | b64enc }}
+{{- end }}
+
 {{- $prefix := print (include "quorate.fullname" .) "-" }}
 {{- $namespace := .Release.Namespace }}
 {{- with .Values.auth.rbac }}
@@ -35,6 +41,8 @@ data: {{- toYaml .data | nindent 2 }}
 
 {{- if not .Values.auth.certManager.enabled }}
 {{- $days := 3650 }}
+{{- $installed := lookup "v1" "ConfigMap" $namespace (include "quorate.fullname" .) }}
+{{- $installedRenewal := dig "data" "renewal" 0 $installed }}
 {{- range $issuer, $certificates := include "quorate.certificates" . | fromYaml }}
 {{- $stored := (lookup "v1" "Secret" $namespace (print $prefix $issuer)).data }}
 {{- $pair := $stored }}
@@ -56,9 +64,22 @@ data: {{- toYaml .data | nindent 2 }}
 {{- end }}
 {{- if not $data }}
 {{- $addresses := $subject.ipAddresses | default list }}
-{{- $new := genSignedCert $subject.commonName $addresses ($subject.dnsNames | default list) $days $ca }}
-{{- $data = dict "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key)
-  "ca.crt" (b64enc $ca.Cert) }}
+{{- $previousName := include "quorate.secret" (list $ $kind $installedRenewal) }}
+{{- $previous := (lookup "v1" "Secret" $namespace $previousName).data | default dict }}
+{{- $known := get $previous "ca.crt" | default (get $pair "tls.crt") | b64dec }}
+{{- $known = regexFind `(?s)-----BEGIN.*?END CERTIFICATE-----\n?` $known }}
+{{- $signer := $ca }}
+{{- $trusted := $ca.Cert }}
+{{- /*
+OpenSSL also compares the key identifiers, whose hash depends on the version of Helm. If the CA that
+the clients know has another one, it still signs. The new CA comes first, and signs next time.
+*/}}
+{{- if and $stored (ne (include "quorate.keyIdentifier" $known) (include "quorate.keyIdentifier" $ca.Cert)) }}
+{{- $signer = buildCustomCert (b64enc $known) (get $pair "tls.key") }}
+{{- $trusted = print $ca.Cert $known }}
+{{- end }}
+{{- $new := genSignedCert $subject.commonName $addresses ($subject.dnsNames | default list) $days $signer }}
+{{- $data = dict "tls.crt" (b64enc $new.Cert) "tls.key" (b64enc $new.Key) "ca.crt" (b64enc $trusted) }}
 {{- end }}
 {{- include "quorate.generated" (dict "root" $ "name" $name "data" $data) }}
 {{- end }}
