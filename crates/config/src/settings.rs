@@ -136,6 +136,11 @@ pub struct Settings {
           require_equals = true, default_missing_value = "true")]
     pub force_new_cluster: Option<bool>,
 
+    /// Like --force-new-cluster, but a data directory acts on each number only once, so the flag
+    /// may stay. A start without data, or one that yields to another member, uses the number up too
+    #[arg(long, value_name = "NUMBER", env = "QUORATE_FORCE_NEW_CLUSTER_ONCE", hide = true)]
+    pub force_new_cluster_once: Option<u64>,
+
     /// With --force-new-cluster: continue even if a reachable member has a newer log
     #[arg(long, value_name = "BOOL", env = "QUORATE_ACCEPT_DATA_LOSS", num_args = 0..=1,
           require_equals = true, default_missing_value = "true")]
@@ -513,6 +518,7 @@ impl Settings {
                 || self.initial_cluster_state.unwrap_or_default() == ClusterState::Existing,
             waits_if_removed: self.wait_if_removed == Some(true),
             begins_new_archive: self.backup_new_archive == Some(true),
+            force_request: self.force_new_cluster_once,
             keeps_revision: self.bump_revision == Some(0),
             keep_restored_members: self.keep_restored_members == Some(true),
             ..StartSettings::default()

@@ -74,6 +74,8 @@ pub struct StartSettings {
     /// True to found a cluster even if the target of the backup has another cluster's archive, and
     /// to end the warning of a newer archive.
     pub begins_new_archive: bool,
+    /// The number of a request to force a new cluster. A data directory acts on each number once.
+    pub force_request: Option<u64>,
     /// True to force a new cluster without raising the revision and the numbers of the topics.
     pub keeps_revision: bool,
     /// True to start a restored data directory even if it lacks some of the initial members.

@@ -125,8 +125,14 @@ impl Server {
         }
 
         let audit_log = open_audit_log(&config)?;
-        let Prepared { node, first_start, provisional_restore, rule, forces_new_cluster } =
-            start::prepare(&mut config, host.platform()).await?;
+        let Prepared {
+            node,
+            first_start,
+            provisional_restore,
+            rule,
+            forces_new_cluster,
+            force_request,
+        } = start::prepare(&mut config, host.platform()).await?;
         let is_empty = !rule.action.is_resume();
         let start =
             recorder::Start { is_empty, is_restored: first_start.is_some(), forces_new_cluster };
@@ -134,6 +140,9 @@ impl Server {
         let mut tasks = JoinSet::new();
         let member =
             assemble::start_member(&mut config, node, &host, audit_log, &mut tasks).await?;
+        if let Some(request) = force_request {
+            request.on_forced()?;
+        }
         start::log_outcome(&config, rule, &member).await;
 
         let stop_step_timeout = config.node.timing.election_timeout_max;

@@ -58,7 +58,7 @@ const TIMING_KEYS: [&str; 5] = [
 ];
 
 /// The keys that are not allowed in `[settings]`, because another section or a flag sets them.
-const RESERVED_KEYS: [&str; 19] = [
+const RESERVED_KEYS: [&str; 20] = [
     "name",
     "listen-client-urls",
     "listen-peer-urls",
@@ -76,6 +76,7 @@ const RESERVED_KEYS: [&str; 19] = [
     "initial-cluster-state",
     "join",
     "force-new-cluster",
+    "force-new-cluster-once",
     "accept-data-loss",
     "bump-revision",
 ];

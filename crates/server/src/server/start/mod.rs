@@ -3,6 +3,7 @@
 //! [`Start`] runs the loop, and calls these [`Steps`] when a rule needs them.
 
 mod archive;
+mod force_request;
 mod ignored_members;
 mod initial_restore;
 
@@ -27,6 +28,7 @@ use quorate_replica::start::{
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
+use self::force_request::ForceRequest;
 pub use self::initial_restore::InitialRestore;
 pub(super) use self::initial_restore::ProvisionalRestore;
 use super::first_start::{AfterRestore, FirstStartError, check_members};
@@ -58,6 +60,8 @@ pub(super) struct Prepared {
     pub(super) rule: Rule,
     /// True if `--force-new-cluster` is set, and is not ignored.
     pub(super) forces_new_cluster: bool,
+    /// The request that is served once the log is open.
+    pub(super) force_request: Option<ForceRequest>,
 }
 
 /// Follows the rules of a start until the member's log can be opened.
@@ -65,6 +69,7 @@ pub(super) async fn prepare(
     config: &mut ServerConfig,
     platform: Platform,
 ) -> Result<Prepared, ServerError> {
+    let force_request = ForceRequest::accept(config, &platform)?;
     let node = node_config(config, platform.clone());
     let settings = settings(config);
     let name = config.name.clone();
@@ -73,7 +78,11 @@ pub(super) async fn prepare(
     let steps = ServerSteps { config, platform, list_at: Instant::now() };
     let mut start = Start::new(node, settings, Ids::Derived, name, steps);
     start.trusts_contacts = trusts_contacts;
-    let Decision { rule, directory } = start.run().await?;
+    let decision = start.run().await;
+    if let (Some(request), Err(error)) = (&force_request, &decision) {
+        request.on_failure(error)?;
+    }
+    let Decision { rule, directory } = decision?;
     let node = start.into_config();
 
     let is_provisional = rule.action.is_resume()
@@ -94,7 +103,7 @@ pub(super) async fn prepare(
     let forces_new_cluster =
         config.node.force_new_cluster && (!was_forced || rule.action == Action::ForceAgain);
 
-    Ok(Prepared { node, first_start, provisional_restore, rule, forces_new_cluster })
+    Ok(Prepared { node, first_start, provisional_restore, rule, forces_new_cluster, force_request })
 }
 
 /// Logs how a member has started, and warns if `--initial-cluster` or `--join` has no effect.

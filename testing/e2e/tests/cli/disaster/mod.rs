@@ -2,6 +2,7 @@
 
 mod archive;
 mod histories;
+mod requests;
 mod restore;
 mod survivors;
 
