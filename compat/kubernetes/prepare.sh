@@ -43,17 +43,17 @@ copy_framework() {
     cp ../kubernetes/framework_test.go "$module/test/integration/framework"
 }
 
-# Installs kubeadm and the programs of the control plane, unless the variable names their directory.
+# Installs kubeadm, kubectl and the control plane, unless the variable names their directory.
 install_kubernetes() {
     local prefix=$target/compat/kubernetes/$server_version
     [[ ${QUORATE_TEST_KUBERNETES:-} ]] && return
-    if ! [[ -x $prefix/bin/kubeadm ]]; then
+    if ! [[ -x $prefix/bin/kubeadm && -x $prefix/bin/kubectl ]]; then
         if ! command -v micromamba >/dev/null; then
             echo "Kubernetes: NOT TESTED; install micromamba, or set QUORATE_TEST_KUBERNETES" >&2
             exit 3
         fi
         micromamba create --yes --quiet --prefix "$prefix" --channel conda-forge \
-            "kubernetes-server=$server_version"
+            "kubernetes-server=$server_version" "kubernetes-client=$server_version"
     fi
     export QUORATE_TEST_KUBERNETES=$prefix/bin
 }

@@ -130,6 +130,14 @@ startFromSnapshot:
   # Restores the rest of a damaged backup. A gap can bring back an old value or a deleted key.
   allowPartial: false
 
+# Continues from one member's data after a majority of the volumes is lost. Follow "A lost majority"
+# in docs/operating/helm.md. A request works only once, so these values may stay.
+startFromSurvivor:
+  # The name of the pod whose volume has survived, such as quorate-2.
+  pod: ""
+  # The number of the request. Raise it for each further one.
+  request: 1
+
 # The account of the members, for example with the cloud's role for the backup.
 serviceAccount:
   create: false

@@ -4,6 +4,8 @@
 set -u
 MEMBERS_MAX=5
 ATTEMPTS=15
+# The attempts if pods that already run were added, which then have to fetch the data.
+ATTEMPTS_AFTER_LOSS=60
 # The exit status of `quorate member show`.
 NOT_A_MEMBER=3
 
@@ -55,6 +57,7 @@ add_missing() {
     for pod in $missing; do
         echo "adding $NAME-$pod"
         quorate member add "$NAME-$pod" --peer-urls "$(peer_url "$pod")" >/dev/null || return
+        [ "$pod" -ge "$kept" ] || attempts=$ATTEMPTS_AFTER_LOSS
     done
 }
 
@@ -102,10 +105,32 @@ attempt() {
     [ -z "$has_gap" ] || [ $((2 * (ready - 1))) -gt "$kept" ]
 }
 
-count=1
+# A pod acts on a new request at its next start. In a cluster with a quorum, that might be months
+# later, while the other pods are down.
+check_survivor() {
+    survivor=${SURVIVOR%/*}
+    ordinal=${survivor##*-}
+    problem="startFromSurvivor.pod is $survivor, but the pods are $NAME-0 to $NAME-$((MEMBERS - 1))"
+    [ "$survivor" = "$NAME-$ordinal" ] && [ "$ordinal" -lt "$MEMBERS" ] || return
+
+    problem="startFromSurvivor needs the current replicaCount, which is $MEMBERS; scale afterwards"
+    [ "$WANTED" = "$MEMBERS" ] || return
+
+    probe
+    problem="startFromSurvivor has a new request, but the cluster has a quorum; remove that value"
+    [ "$ready" = 0 ]
+}
+
+if [ -n "$SURVIVOR" ] && [ "$SURVIVOR" != "${SURVIVOR_INSTALLED:-}" ]; then
+    check_survivor && exit 0
+    echo "stopping the upgrade, because $problem"
+    exit 1
+fi
+
+count=1 attempts=$ATTEMPTS
 until attempt; do
     echo "$problem"
-    if [ "$count" -lt "$ATTEMPTS" ]; then
+    if [ "$count" -lt "$attempts" ]; then
         count=$((count + 1))
         sleep 2
     elif [ "$ready" = 0 ] && [ "$WANTED" -ge "$MEMBERS" ]; then

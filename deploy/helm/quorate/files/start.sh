@@ -1,4 +1,4 @@
-# Starts the member of this pod. The script never changes the membership; only members.sh does.
+# Starts the member of this pod. The script never adds a member; only members.sh does.
 # A pod that added itself would let `kubectl scale` grow a cluster, and scaling back would then
 # cost the quorum.
 #
@@ -25,6 +25,11 @@ if [ "$ordinal" -ge "$MEMBERS" ]; then
     cluster="$cluster,$own"
     export QUORATE_INITIAL_CLUSTER_STATE=existing
 fi
+
+# SURVIVOR is POD/NUMBER. The member remembers each number, and ignores it at its later starts.
+case ${SURVIVOR:-} in
+"$QUORATE_NAME"/*) export QUORATE_FORCE_NEW_CLUSTER_ONCE="${SURVIVOR#*/}" ;;
+esac
 
 export QUORATE_INITIAL_CLUSTER="$cluster" QUORATE_INITIAL_ADVERTISE_PEER_URLS="${own#*=}"
 exec quorate serve

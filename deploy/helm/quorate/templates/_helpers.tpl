@@ -181,6 +181,16 @@ peer-ca:
 {{- end }}
 {{- end }}
 
+{{/*
+Yields POD/NUMBER if a pod is asked to force a new cluster. With `--reuse-values`, the values of an
+earlier chart replace the defaults, so any of these may be missing.
+*/}}
+{{- define "quorate.survivor" -}}
+{{- with .Values.startFromSurvivor }}
+{{- if .pod }}{{ .pod }}/{{ .request | default 1 | int64 }}{{ end }}
+{{- end }}
+{{- end }}
+
 {{/* The fields that the pods of the members and of the hook share. */}}
 {{- define "quorate.pod" -}}
 # The variables of a service with the name `quorate` would look like settings.

@@ -42,6 +42,11 @@ spec:
             - name: PEER_SCHEME_INSTALLED
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}, key: peer-scheme, optional: true}
+            - name: SURVIVOR_INSTALLED
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}, key: survivor, optional: true}
+            - name: SURVIVOR
+              value: {{ include "quorate.survivor" . | quote }}
             - name: CLIENT_SCHEME
               value: {{ $scheme }}
             - name: WANTED

@@ -123,6 +123,9 @@ spec:
             - name: MEMBERS
               valueFrom:
                 configMapKeyRef: {name: {{ $name }}, key: members}
+            - name: SURVIVOR
+              valueFrom:
+                configMapKeyRef: {name: {{ $name }}, key: survivor, optional: true}
             - name: QUORATE_NAME
               valueFrom:
                 fieldRef: {fieldPath: metadata.name}

@@ -101,6 +101,8 @@ fn wrong_values_are_rejected() {
         ("startFromSnapshot.enabled=true,startFromSnapshot.snapshotFilename=a", "existingClaim"),
         ("startFromSnapshot.enabled=true,startFromSnapshot.url=s3://a", "the same point"),
         ("startFromSnapshot.at=10m", "startFromSnapshot"),
+        ("startFromSurvivor.pod=quorate", "startFromSurvivor"),
+        ("startFromSurvivor.request=0", "startFromSurvivor"),
         ("metrics.prometheusRule.enabled=true", "set metrics.serviceMonitor.enabled"),
     ] {
         let outcome = helm(&format!("template . {CLIENT_TLS} --set {value}"));
@@ -273,6 +275,23 @@ fn scaling_restarts_no_pod() {
     let [three, five] = [&three, &five].map(|objects| spec(objects, "StatefulSet"));
     assert_eq!([&three["replicas"], &five["replicas"]].map(Yaml::as_i64), [Some(3), Some(5)]);
     assert_eq!(three["template"], five["template"]);
+}
+
+/// A rolling update would stop at a pod without data, and never reach the survivor.
+#[test]
+#[ignore = "needs helm"]
+fn naming_a_survivor_starts_no_rolling_update() {
+    // `--reuse-values` leaves out the defaults that an earlier chart did not have.
+    let plain = render("--set startFromSurvivor=null");
+    assert_eq!(variable(&plain, "Job", "SURVIVOR"), Some(""));
+
+    for (request, expected) in [("null", "quorate-0/1"), ("20270115", "quorate-0/20270115")] {
+        let named = render(&format!(
+            "--set startFromSurvivor.pod=quorate-0 --set-json startFromSurvivor.request={request}"
+        ));
+        assert_eq!(variable(&named, "Job", "SURVIVOR"), Some(expected));
+        assert_eq!(spec(&named, "StatefulSet"), spec(&plain, "StatefulSet"));
+    }
 }
 
 /// The tests with pods have neither evictions, nor network policies, nor Prometheus.
