@@ -1,5 +1,6 @@
 //! quorate: a replicated store that speaks etcd's API. Server, client and tools in one binary.
 
+mod account;
 mod advice;
 mod allocator;
 mod cli;

@@ -16,6 +16,7 @@ use rustix::fs::{Access, access};
 use rustix::io::Errno;
 use rustix::process::geteuid;
 
+use crate::account::user_name;
 use crate::cli::{self, Moment};
 
 /// A refused start. The member's data is intact, so the failure is not fatal.
@@ -107,19 +108,23 @@ pub(super) fn check_writable(data_dir: &Path) -> Result<(), Refusal> {
         return Ok(());
     }
 
-    let user = geteuid().as_raw();
-    let owner = metadata.uid();
-    let top = if nearest.starts_with(data_dir) { data_dir } else { nearest };
+    let user = user_name(geteuid().as_raw());
+    let owner = user_name(metadata.uid());
+    let exists = nearest.starts_with(data_dir);
+    let path = data_dir.display();
+
+    // A parent may be shared, like `/var/lib`, so it must keep its owner.
     let remedy = if owner == user {
-        format!("run 'chmod -R u+rwX {}'", top.display())
+        format!("run 'chmod -R u+rwX {}'", if exists { data_dir } else { nearest }.display())
+    } else if exists {
+        format!("run 'chown -R {user} {path}' as root, or run the member as user {owner}")
     } else {
-        format!("run the member as user {owner}, or give the data directory to user {user} (chown)")
+        format!("run 'mkdir -p {path} && chown {user} {path}' as root, or choose another directory")
     };
 
     Err(Refusal(format!(
-        "the data directory {} cannot be used: the member runs as user {user}, and may not write \
-         to {}, which belongs to user {owner}; {remedy}",
-        data_dir.display(),
+        "the data directory {path} cannot be used: the member runs as user {user}, and may not \
+         write to {}, which belongs to user {owner}; {remedy}",
         nearest.display(),
     )))
 }
