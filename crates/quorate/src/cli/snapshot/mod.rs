@@ -1,8 +1,10 @@
 //! `snapshot`: backup and restore.
 
+mod destination;
 mod restore;
 mod salvage;
 mod save;
+mod service;
 mod status;
 mod verify;
 

@@ -2,7 +2,7 @@
 
 use std::env;
 use std::ffi::OsString;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::Args;
 use quorate_backup::continuous::{Point, Request, Restored};
@@ -12,6 +12,7 @@ use quorate_config::{Configuration, Settings};
 use quorate_node::internal::Platform;
 use quorate_server::ServerConfig;
 
+use super::destination::{Destination, missing_parents};
 use super::{BACKUP_HELP, ReadOptions, Source};
 use crate::cli::backup::load::load_remains;
 use crate::cli::failure::Failure;
@@ -29,8 +30,8 @@ Examples:
     quorate snapshot restore backup.snap --name n1 --data-dir /var/lib/quorate/data \\
       --initial-cluster n1=http://10.0.0.1:2380,n2=http://10.0.0.2:2380,n3=http://10.0.0.3:2380
 
-  The same with the file of `quorate serve --config`:
-    quorate snapshot restore backup.snap --config cluster.toml --member n1
+  The same with a cluster file. As root, this finds the directory and the user of quorate.service:
+    quorate snapshot restore backup.snap --config /etc/quorate/cluster.toml --member n1
 
   From a continuous backup: its end, or the state before a mistake:
     quorate snapshot restore s3://backups/quorate --key-file backup.key --data-dir new
@@ -71,7 +72,8 @@ pub(crate) struct Restore {
     read: ReadOptions,
 
     /// The configuration file of `serve`, which has the name, the data directory and the members.
-    /// As for `serve`, the flags, --certs and the variables override it
+    /// As for `serve`, the flags, --certs and the variables override it. If quorate.service runs
+    /// this member, its variables apply too, and its user becomes the owner of its directory
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
 
@@ -128,22 +130,30 @@ impl Restore {
             let text = "--mark-compacted requires a --bump-revision above 0; remove one of them";
             return Err(Failure::new(text));
         }
-        let options =
-            if self.config.is_some() { self.read_config(certs)? } else { self.read_flags()? };
+        let Target { options, destination } = match self.config.clone() {
+            Some(config) => self.read_config(&config, certs)?,
+            None => Target { options: self.read_flags()?, destination: None },
+        };
         self.check_peer_urls(&options)?;
 
         // All value files stay open. If the limit cannot be raised, it may still suffice.
         quorate_os::raise_open_files_limit().ok();
 
+        let new_parents = missing_parents(&options.data_dir);
         let restore = quorate_backup::Restore::begin(&options).map_err(Failure::new)?;
         let loaded = self.load(restore.scratch(), options.consent).await?;
-        let warnings = self.warnings(&loaded);
+        let mut warnings = self.warnings(&loaded);
         let Loaded { backup, origin } = loaded;
         let missing = backup.missing.iter().map(ToString::to_string).collect();
 
         let defers_bump = options.defers_bump();
         let status = with_spinner("writing the data directory", || restore.finish(backup));
         let status = status.map_err(Failure::new)?;
+
+        if let Some(destination) = destination {
+            let is_chosen = self.data_dir.is_some();
+            warnings.extend(destination.hand_over(&options.data_dir, &new_parents, is_chosen)?);
+        }
 
         let summary = Summary {
             data_dir: options.data_dir,
@@ -178,9 +188,9 @@ impl Restore {
     }
 
     /// Returns the member that `serve` would start with the same flags, and adopts its backup key.
-    fn read_config(&mut self, certs: Option<PathBuf>) -> Result<RestoreOptions, Failure> {
+    fn read_config(&mut self, config: &Path, certs: Option<PathBuf>) -> Result<Target, Failure> {
         let given = [
-            ("config", self.config.clone().map(OsString::from)),
+            ("config", Some(OsString::from(config))),
             ("member", self.member.clone().map(OsString::from)),
             ("name", self.name.clone().map(OsString::from)),
             ("data-dir", self.data_dir.clone().map(OsString::from)),
@@ -188,16 +198,25 @@ impl Restore {
             ("initial-cluster-token", self.initial_cluster_token.clone().map(OsString::from)),
             ("certs", certs.map(OsString::from)),
         ];
-        let flags = given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+        let flags: Vec<_> =
+            given.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
 
-        let configuration = Configuration::of_flags(flags, &env::vars_os().collect());
+        // `--member` may be an index, so only the file tells the member's name.
+        let selected = Configuration::of_flags(flags.clone(), &env::vars_os().collect());
+        let name = selected.map_err(Failure::new)?.flags.settings.name;
+        let name = name.as_deref().unwrap_or(Settings::NAME_DEFAULT);
+        let destination = Destination::find(config, name);
+
+        let configuration = Configuration::of_flags(flags, &destination.environment());
         let configuration = configuration.map_err(Failure::new)?;
         if self.read.key.key_file.is_none() {
             self.read.key.key_file.clone_from(&configuration.flags.settings.backup_key_file);
         }
 
-        let plan = configuration.plan().map_err(Failure::new)?;
-        Ok(options_of(&plan.config, self.bump_revision, Consent::of_flag(self.allow_partial)))
+        let plan = configuration.plan().map_err(|problems| destination.failure(&problems))?;
+        let consent = Consent::of_flag(self.allow_partial);
+        let options = options_of(&plan.config, self.bump_revision, consent);
+        Ok(Target { options, destination: Some(destination) })
     }
 
     /// Fails if `--initial-advertise-peer-urls` is set and contradicts `--initial-cluster`.
@@ -277,6 +296,13 @@ fn options_of(
         platform: Platform::Real,
         consent,
     }
+}
+
+/// The member to restore.
+struct Target {
+    options: RestoreOptions,
+    /// `None` without `--config`.
+    destination: Option<Destination>,
 }
 
 /// The state to restore.
