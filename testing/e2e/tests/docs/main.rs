@@ -6,6 +6,7 @@
 
 mod addresses;
 mod errors;
+mod guides;
 mod matcher;
 mod page;
 mod reference;
@@ -20,11 +21,12 @@ use std::process::ExitCode;
 
 use libtest_mimic::{Arguments, Trial};
 
-use self::page::Page;
+use self::page::{Page, Setting};
 
 fn main() -> ExitCode {
     let mut trials = samples::trials();
     trials.extend(errors::trials());
+    trials.extend(guides::trials());
     trials.extend(reference::trials());
     trials.extend(files(&root(), "md").iter().flat_map(|path| page_trials(path)));
 
@@ -63,7 +65,8 @@ fn page_trials(path: &Path) -> Vec<Trial> {
     let text = fs::read(path).unwrap();
 
     match Page::parse(&String::from_utf8_lossy(&text)) {
-        Ok(pages) => {
+        Ok(mut pages) => {
+            pages.retain(|page| page.setting != Setting::Guide);
             (1..).zip(pages).map(|(number, page)| page_trial(&name, number, page)).collect()
         }
         Err(failure) => {
@@ -74,7 +77,7 @@ fn page_trials(path: &Path) -> Vec<Trial> {
 }
 
 fn page_trial(path: &str, number: u32, page: Page) -> Trial {
-    let needs_tools = !tools::used_by(&page).is_empty();
+    let needs_tools = page.setting == Setting::Hosts || !tools::used_by(&page).is_empty();
     let path = path.to_owned();
 
     let trial = Trial::test(format!("{path}::{number}"), move || {

@@ -19,12 +19,18 @@ pub(crate) enum Setting {
     Shell,
     Dev,
     Cluster,
+    /// Private hosts without quorate, and an operator's machine that reaches them.
+    Hosts,
+    /// The state that other guides have left. Such a page runs only where a test follows it.
+    Guide,
 }
 
 /// A block or a hidden command.
 pub(crate) struct Step {
     /// The number of the first line of `text`.
     pub(crate) line: usize,
+    /// The anchor of the last heading above the step.
+    pub(crate) section: String,
     pub(crate) action: Action,
     pub(crate) text: String,
     pub(crate) rules: Rules,
@@ -38,6 +44,10 @@ pub(crate) enum Action {
     Hidden,
     /// The content of the file with this name.
     Save(String),
+    /// A diff for the file with this name.
+    Edit(String),
+    /// The section of a guide whose steps run here, as `PATH#ANCHOR`.
+    Follow,
 }
 
 /// The comments that change how the commands of a step are checked.
@@ -90,20 +100,26 @@ impl Page {
             "shell" => Setting::Shell,
             "dev" => Setting::Dev,
             "cluster" => Setting::Cluster,
+            "hosts" => Setting::Hosts,
+            "guide" => Setting::Guide,
             _ => {
-                return Err(Failure::new(
-                    start,
-                    "the setting is unknown; use shell, dev or cluster",
-                ));
+                let reason = "the setting is unknown; use shell, dev, cluster, hosts or guide";
+                return Err(Failure::new(start, reason));
             }
         };
 
         let mut reader = StepReader::default();
-        for Part { line, kind } in &parts[1..] {
+        for part in &parts[1..] {
+            if setting == Setting::Guide {
+                reader.ensure_followable(part)?;
+            }
+
+            let Part { line, section, kind } = part;
+            reader.section.clone_from(section);
             match kind {
                 PartKind::Comment(text) => reader.on_comment(*line, text)?,
                 PartKind::Block { language, text } => reader.on_block(line + 1, language, text),
-                PartKind::Prose => reader.ensure_no_pending()?,
+                PartKind::Indented | PartKind::Prose => reader.ensure_no_pending()?,
             }
         }
         reader.ensure_no_pending()?;
@@ -153,6 +169,7 @@ fn is_complete(command: &str) -> bool {
 
 struct Part {
     line: usize,
+    section: String,
     kind: PartKind,
 }
 
@@ -167,6 +184,7 @@ impl Part {
 enum PartKind {
     Comment(String),
     Block { language: String, text: String },
+    Indented,
     Prose,
 }
 
@@ -174,11 +192,18 @@ enum PartKind {
 fn parts(markdown: &str) -> Vec<Part> {
     let line_ends: Vec<_> = markdown.match_indices('\n').map(|(offset, _)| offset).collect();
     let mut parts = Vec::new();
+    let mut section = String::new();
     let mut events = Parser::new(markdown).into_offset_iter();
 
     while let Some((event, range)) = events.next() {
+        if let Event::Start(Tag::Heading { .. }) = event {
+            section = anchor(&markdown[range.clone()]);
+        }
+
         let kind = if let Event::Start(Tag::CodeBlock(CodeBlockKind::Fenced(language))) = event {
             PartKind::Block { language: language.into_string(), text: content(&mut events) }
+        } else if let Event::Start(Tag::CodeBlock(CodeBlockKind::Indented)) = event {
+            PartKind::Indented
         } else if let Event::Start(Tag::HtmlBlock) = event {
             comment_or_prose(&content(&mut events))
         } else if let Event::InlineHtml(html) = event {
@@ -190,10 +215,17 @@ fn parts(markdown: &str) -> Vec<Part> {
         };
 
         let line = line_ends.partition_point(|end| *end < range.start) + 1;
-        parts.push(Part { line, kind });
+        parts.push(Part { line, section: section.clone(), kind });
     }
 
     parts
+}
+
+/// Returns the name by which a link refers to a heading.
+fn anchor(heading: &str) -> String {
+    let mut title = heading.to_lowercase();
+    title.retain(|letter| letter.is_alphanumeric() || letter == ' ' || letter == '-');
+    title.trim().replace(' ', "-")
 }
 
 /// Consumes the rest of a block, and returns its text.
@@ -214,6 +246,7 @@ fn comment_or_prose(html: &str) -> PartKind {
 #[derive(Default)]
 struct StepReader {
     steps: Vec<Step>,
+    section: String,
     pending: Pending,
 }
 
@@ -223,7 +256,8 @@ struct Pending {
     /// The line of the last such comment.
     line: Option<usize>,
     rules: Rules,
-    file: Option<String>,
+    /// The use of a block that is a file, or a change to one.
+    action: Option<Action>,
     is_untested: bool,
 }
 
@@ -241,15 +275,16 @@ impl StepReader {
         }
 
         match name {
-            "run" => {
-                let rules = mem::take(&mut self.pending).rules;
-                self.steps.push(Step { line, action: Action::Hidden, text: argument, rules });
+            "run" | "follow" => {
+                let action = if name == "run" { Action::Hidden } else { Action::Follow };
+                self.push(line, action, argument);
                 return Ok(());
             }
             "eventually" => self.pending.rules.is_repeated = true,
             "exact" => self.pending.rules.is_exact = true,
             "may fail" => self.pending.rules.may_fail = true,
-            "file" if !argument.is_empty() => self.pending.file = Some(argument),
+            "file" if !argument.is_empty() => self.pending.action = Some(Action::Save(argument)),
+            "edit" if !argument.is_empty() => self.pending.action = Some(Action::Edit(argument)),
             "untested" if !argument.is_empty() => self.pending.is_untested = true,
             _ => {
                 let reason = format!("the comment '{comment}' is unknown; see testing/README.md");
@@ -262,13 +297,38 @@ impl StepReader {
     }
 
     fn on_block(&mut self, line: usize, language: &str, text: &str) {
-        let Pending { rules, file, is_untested, .. } = mem::take(&mut self.pending);
-        let action = match file {
-            Some(name) => Action::Save(name),
-            None if language == "console" && !is_untested => Action::Console,
-            None => return,
+        let is_console = language == "console" && !self.pending.is_untested;
+        match self.pending.action.take() {
+            Some(action) => self.push(line, action, text.to_owned()),
+            None if is_console => self.push(line, Action::Console, text.to_owned()),
+            None => self.pending = Pending::default(),
+        }
+    }
+
+    fn push(&mut self, line: usize, action: Action, text: String) {
+        let rules = mem::take(&mut self.pending).rules;
+        self.steps.push(Step { line, section: self.section.clone(), action, text, rules });
+    }
+
+    /// Fails if a test of a guide would do more or less than its reader.
+    fn ensure_followable(&self, part: &Part) -> Result<(), Failure> {
+        let differs = match &part.kind {
+            PartKind::Comment(text) => {
+                ["run", "follow", "untested"].iter().any(|name| text.starts_with(name))
+            }
+            PartKind::Block { language, .. } => {
+                language != "console" && self.pending.action.is_none()
+            }
+            PartKind::Indented => true,
+            PartKind::Prose => false,
         };
-        self.steps.push(Step { line, action, text: text.to_owned(), rules });
+
+        if differs {
+            let reason = "a guide has no hidden step and no untested block; fence its commands as \
+                          'console', and give other blocks the comment 'file' or 'edit'";
+            return Err(Failure::new(part.line, reason));
+        }
+        Ok(())
     }
 
     fn ensure_no_pending(&self) -> Result<(), Failure> {

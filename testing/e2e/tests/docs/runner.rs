@@ -1,5 +1,6 @@
 //! Runs the steps of a page, and checks the result of each command.
 
+use std::path::PathBuf;
 use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 use std::{fs, thread};
@@ -11,7 +12,7 @@ use crate::addresses::Addresses;
 use crate::matcher::Pattern;
 use crate::page::{Action, Command, Failure, Page, Rules, Setting, Step};
 use crate::shell::{Outcome, Shell};
-use crate::tools;
+use crate::{guides, tools};
 
 /// The pause before a check is repeated.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -59,7 +60,8 @@ pub(crate) fn run_with_timeout(page: &Page, timeout: Duration) -> Result<(), Fai
 
 struct Runner {
     shell: Shell,
-    addresses: Addresses,
+    /// `None` in a private network, where a page keeps its own addresses.
+    addresses: Option<Addresses>,
     /// The longest time for which a check is repeated.
     timeout: Duration,
     /// The commands that end in `&`. Their output may depend on later commands.
@@ -68,24 +70,27 @@ struct Runner {
 
 impl Runner {
     fn new(page: &Page, timeout: Duration) -> Self {
-        let addresses = Addresses::reserve(page.setting != Setting::Dev);
         let endpoints = match page.setting {
             Setting::Shell => "127.0.0.1:2379",
             Setting::Dev | Setting::Cluster => ENDPOINTS,
+            Setting::Hosts | Setting::Guide => {
+                let shell = Shell::start(|bash, _| tools::provide_hosts(bash));
+                return Self { shell, addresses: None, timeout, background: Vec::new() };
+            }
         };
+        let addresses = Addresses::reserve(page.setting != Setting::Dev);
 
         let shell = Shell::start(|bash, links| {
             tools::provide(page, bash, links);
             bash.env("QUORATE_ENDPOINTS", addresses.replace(endpoints));
-            bash.env("PAGE_FOUNDERS", addresses.replace(&ENDPOINTS.replace("127", "http://127")));
             bash.env("PAGE_CLIENT_PORTS", addresses.replace("2379,22379,32379,42379,52379"));
         });
-        Self { shell, addresses, timeout, background: Vec::new() }
+        Self { shell, addresses: Some(addresses), timeout, background: Vec::new() }
     }
 
     fn start(&mut self, setting: Setting) -> Result<(), Failure> {
         match setting {
-            Setting::Shell => Ok(()),
+            Setting::Shell | Setting::Hosts | Setting::Guide => Ok(()),
             Setting::Dev => self.run_hidden(1, START_DEV, Rules::default()),
             Setting::Cluster => self.run_hidden(1, START_CLUSTER, Rules::default()),
         }
@@ -96,7 +101,20 @@ impl Runner {
             Action::Console => self.run_console(step),
             Action::Hidden => self.run_hidden(step.line, &step.text, step.rules),
             Action::Save(name) => self.save(step, name),
+            Action::Edit(name) => self.edit(step, name),
+            Action::Follow => self.follow(step),
         }
+    }
+
+    /// Runs the section of a guide, and reports a failure with its line in that guide.
+    fn follow(&mut self, step: &Step) -> Result<(), Failure> {
+        let (path, section) = step.text.split_once('#').unwrap_or((&step.text, ""));
+        let in_guide = |failure| Failure::new(step.line, format!("{path}:{failure}"));
+
+        for step in guides::steps(path, section).map_err(in_guide)? {
+            self.run_step(&step).map_err(in_guide)?;
+        }
+        Ok(())
     }
 
     fn run_console(&mut self, step: &Step) -> Result<(), Failure> {
@@ -119,19 +137,52 @@ impl Runner {
     }
 
     fn save(&self, step: &Step, name: &str) -> Result<(), Failure> {
-        if name.starts_with('/') || name.contains("..") {
-            return Err(Failure::new(step.line, format!("{name} is outside the page's directory")));
-        }
-
-        let path = self.shell.directory().join(name);
+        let path = self.path(step, name)?;
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, self.addresses.replace(&step.text)).unwrap();
+        fs::write(path, self.localise(&step.text)).unwrap();
         Ok(())
     }
 
+    /// Applies a diff, whose old lines must occur once. A diff without old lines appends.
+    fn edit(&self, step: &Step, name: &str) -> Result<(), Failure> {
+        let path = self.path(step, name)?;
+        let text = fs::read_to_string(&path).unwrap_or_default();
+
+        let diff = self.localise(&step.text);
+        let side = |other_mark: char| -> String {
+            let lines = diff.lines().filter(|line| !line.starts_with(other_mark));
+            lines.flat_map(|line| [line.get(1..).unwrap_or_default(), "\n"]).collect()
+        };
+        let old = side('+');
+        let new = side('-');
+
+        let edited = if old.is_empty() {
+            text + &new
+        } else if text.matches(&old).count() == 1 {
+            text.replace(&old, &new)
+        } else {
+            return Err(Failure::new(step.line, format!("the diff does not fit {name}:\n{text}")));
+        };
+        fs::write(path, edited).unwrap();
+        Ok(())
+    }
+
+    /// Returns the path of a file in the page's directory.
+    fn path(&self, step: &Step, name: &str) -> Result<PathBuf, Failure> {
+        if name.starts_with('/') || name.contains("..") {
+            return Err(Failure::new(step.line, format!("{name} is outside the page's directory")));
+        }
+        Ok(self.shell.directory().join(name))
+    }
+
+    /// Replaces the addresses in a text of the page with those of this run.
+    fn localise(&self, text: &str) -> String {
+        self.addresses.as_ref().map_or_else(|| text.to_owned(), |own| own.replace(text))
+    }
+
     fn run_command(&mut self, mut command: Command) -> Result<(), Failure> {
-        command.text = self.addresses.replace(&command.text);
-        command.expected = self.addresses.replace(&command.expected);
+        command.text = self.localise(&command.text);
+        command.expected = self.localise(&command.expected);
 
         if BACKGROUND.is_match(&command.text) {
             let outcome = self.shell.run(&command.text);

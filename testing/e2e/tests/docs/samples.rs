@@ -10,15 +10,17 @@ use crate::page::{Failure, Page};
 use crate::runner;
 
 pub(crate) fn trials() -> Vec<Trial> {
-    let tests: [(&str, fn()); 8] = [
+    let tests: [(&str, fn()); 10] = [
         ("variable_output_matches", variable_output_matches),
         ("other_output_is_refused", other_output_is_refused),
         ("a_page_runs_in_one_shell", a_page_runs_in_one_shell),
         ("each_test_of_a_page_starts_afresh", each_test_of_a_page_starts_afresh),
         ("a_wrong_page_fails_at_its_line", a_wrong_page_fails_at_its_line),
         ("an_example_of_a_comment_is_no_test", an_example_of_a_comment_is_no_test),
+        ("a_diff_edits_a_file", a_diff_edits_a_file),
+        ("a_guide_hides_and_skips_nothing", a_guide_hides_and_skips_nothing),
         ("a_failed_page_leaves_no_process", a_failed_page_leaves_no_process),
-        ("members_stop_start_and_join", members_stop_start_and_join),
+        ("members_stop_and_start", members_stop_and_start),
     ];
     tests.map(|(name, test)| crate::trial(&format!("samples::{name}"), test)).into()
 }
@@ -145,6 +147,8 @@ fn a_wrong_page_fails_at_its_line() {
         ("<!-- untested -->", "2: the comment 'untested' is unknown"),
         ("<!-- exact -->\nText\n```console\n$ true\n```", "2: no fenced block follows"),
         ("<!-- file: ../a -->\n```\n```", "4: ../a is outside"),
+        ("<!-- edit: a -->\n```diff\n-a\n```", "4: the diff does not fit a"),
+        ("<!-- follow: README.md#none -->", "2: README.md:1: no guide has steps under 'none'"),
         ("```sh\nfalse\n```", "1: the page tests nothing"),
     ] {
         let tests = Page::parse(&format!("<!-- test: shell -->\n{body}"));
@@ -160,6 +164,41 @@ fn an_example_of_a_comment_is_no_test() {
     assert!(Page::parse("<!-- test: deb -->").is_err());
 }
 
+fn a_diff_edits_a_file() {
+    let page = "<!-- test: shell -->
+<!-- run: printf '%s\\n' a b c >file -->
+<!-- edit: file -->
+```diff
+ a
+-b
++x
+```
+<!-- edit: file -->
+```diff
++y
+```
+```console
+$ xargs <file
+a x c y
+```";
+    run(page).unwrap();
+}
+
+fn a_guide_hides_and_skips_nothing() {
+    let guide = "<!-- test: guide -->\n```console\n$ true\n```\n";
+    assert!(Page::parse(guide).is_ok());
+
+    for rest in [
+        "<!-- run: true -->",
+        "<!-- untested: it fails -->\n```console\n$ false\n```",
+        "```sh\nfalse\n```",
+        "    false",
+    ] {
+        let failure = Page::parse(&format!("{guide}{rest}")).err().expect(rest).to_string();
+        assert!(failure.starts_with("5: a guide has no hidden step"), "{rest}\n{failure}");
+    }
+}
+
 fn a_failed_page_leaves_no_process() {
     // With `set -m`, the process leaves the group of the shell.
     let page = "<!-- test: shell -->\n<!-- run: set -m; sleep 600 & echo $! $PWD; false -->";
@@ -172,18 +211,17 @@ fn a_failed_page_leaves_no_process() {
     assert!(!Path::new(directory).exists());
 }
 
-fn members_stop_start_and_join() {
+fn members_stop_and_start() {
     let page = "<!-- test: cluster -->
-<!-- run: ssh n2 sudo systemctl kill --signal=KILL quorate -->
+<!-- run: ssh n2 systemctl kill --signal=KILL quorate -->
 <!-- run: ! quorate get key --endpoints 10.0.0.2:2379 --command-timeout 100ms -->
 <!-- run: ssh n2 systemctl start quorate -->
-<!-- run: ssh n4 systemctl start quorate -->
 <!-- eventually -->
 <!-- exact -->
 ```console
-$ ssh n2 journalctl -u quorate | grep -c 'ready to serve'
+$ grep -c 'ready to serve' $PAGE_ROOT/n2.log
 2
-$ quorate put key value --endpoints 127.0.0.1:42379
+$ quorate put key value --endpoints 127.0.0.1:22379
 OK
 ```";
     run(page).unwrap();

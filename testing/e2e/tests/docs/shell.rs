@@ -95,7 +95,8 @@ impl Shell {
             script.display(),
             output_file.display(),
         );
-        writeln!(self.bash.stdin.as_ref().unwrap(), "{line}").unwrap();
+        // If bash has ended, the missing status reports that.
+        writeln!(self.bash.stdin.as_ref().unwrap(), "{line}").ok();
 
         let status = self.statuses.recv_timeout(WAIT_MAX).ok().map(|line| line.parse().unwrap());
         self.last_status = status.unwrap_or_default();

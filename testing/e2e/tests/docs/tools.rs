@@ -57,6 +57,17 @@ pub(crate) fn provide(page: &Page, shell: &mut Command, links: &Path) {
     shell.env("PATH", env::join_paths(folders).unwrap());
 }
 
+/// Makes a shell that of an operator, in a private network with hosts. `hosts/boot` builds them.
+pub(crate) fn provide_hosts(shell: &mut Command) {
+    let boot = root().join("testing/e2e/tests/docs/hosts/boot");
+    let need = "root, util-linux, iproute2, openssh-client and openssh-sftp-server";
+    require_success(Command::new(&boot).arg("--check"), need);
+
+    shell.arg(boot);
+    shell.env("PAGE_QUORATE", absolute(programs::program()));
+    shell.env("PAGE_SOURCES", root());
+}
+
 /// Lets Go reuse the modules and the compiled packages of `compat/run build`.
 fn provide_go(shell: &mut Command) {
     // The defaults depend on the home directory, and a page has its own.
