@@ -183,7 +183,12 @@ impl Load {
             Some(Response::ResponseRange(found)) => {
                 found.kvs.first().map_or(0, |pair| pair.mod_revision)
             }
-            Some(Response::ResponseDeleteRange(_) | Response::ResponseTxn(_)) | None => 0,
+            Some(
+                Response::ResponseDeleteRange(_)
+                | Response::ResponseTxn(_)
+                | Response::ResponseIncrement(_),
+            )
+            | None => 0,
         };
         revision.store(modified, Relaxed);
         Ok(())
