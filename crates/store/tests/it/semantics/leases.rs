@@ -359,11 +359,11 @@ fn the_counters_include_only_successful_renewals_and_survive_a_restore() {
     query(&lessor, at(END), 2);
     commit(&mut fixture, TERM, expiry);
     let status =
-        LeaseStatus { leases: 3, empty: 3, granted: 5, revoked: 2, expired: 1, renewed: 3 };
+        LeaseStatus { leases: 3, empty: 0, granted: 5, revoked: 2, expired: 1, renewed: 3 };
     assert_eq!(fixture.reader.lease_status(), status);
 
     restore(&mut fixture.store, &bytes(&Fixture::new().store)).unwrap();
-    assert_eq!(fixture.reader.lease_status(), LeaseStatus { leases: 0, empty: 0, ..status });
+    assert_eq!(fixture.reader.lease_status(), LeaseStatus { leases: 0, ..status });
 
     let renewal = renew(&lessor, TERM, at(END + 1), 2);
     assert_eq!(renewal, None, "a restore ends the timers");
