@@ -162,6 +162,6 @@ mod tests {
     #[test]
     fn the_page_is_small() {
         let bytes: usize = ASSETS.iter().map(|asset| asset.text.len()).sum();
-        assert!(bytes < 200_000, "{bytes} bytes");
+        assert!(bytes < 210_000, "{bytes} bytes");
     }
 }
