@@ -78,8 +78,8 @@ class Transaction(NamedTuple):
         committed = Committed(response["revision"])
 
         # The increments are the first operations.
-        results = zip(self.increment, response["results"], strict=False)
-        committed.sums = {key: result["value"] for key, result in results}
+        counters = enumerate(self.increment)
+        committed.sums = {key: response["results"][at]["value"] for at, key in counters}
         return committed
 
 
