@@ -59,7 +59,7 @@ fn a_double_click_presses_no_button_of_the_next_run() {
 
 #[test]
 #[ignore = "needs Chromium and planted bugs"]
-fn the_run_with_one_vote_ends_at_its_refusal() {
+fn a_broken_rule_in_force_again_ends_the_run_at_its_refusal() {
     let mut page = start_with_planted_bugs();
     page.open("lesson=second-vote-granted&rule=kept&stage=3&at=1069488");
 
@@ -70,7 +70,7 @@ fn the_run_with_one_vote_ends_at_its_refusal() {
 
 #[test]
 #[ignore = "needs Chromium and planted bugs"]
-fn the_rule_can_be_switched_both_ways_after_a_fault_of_the_visitor() {
+fn a_broken_rule_can_be_switched_both_ways_after_a_fault_of_the_visitor() {
     let mut page = start_with_planted_bugs();
     page.open("lesson=ack-before-sync");
     page.act("stop.3", "n3 syncs its disk and stops");
