@@ -3,9 +3,9 @@
 use std::fmt::{self, Debug};
 
 use bytes::Bytes;
+use quorate_replica::Release;
 use quorate_replica::sessions::SavedReply;
 use quorate_replica::typed::{Reply, StateMachine, Typed};
-use quorate_replica::{RawStateMachine, Release, Version};
 
 use super::{Options, cause, check};
 use crate::runner::Summary;
@@ -109,10 +109,7 @@ where
     type Answer = A;
 
     fn machine(&self) -> Typed<M> {
-        // A new cluster has the current formats, also in the checks that run without one.
-        let mut machine = Typed::new((self.new)());
-        machine.set_version(Version::CURRENT);
-        machine
+        Typed::new((self.new)())
     }
 
     fn next(&mut self, turn: Turn<'_>) -> Request<Encoded, ()> {

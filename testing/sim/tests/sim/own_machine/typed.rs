@@ -70,17 +70,24 @@ fn the_report_names_the_order_of_a_hash_set() {
 #[derive(Clone, Debug, Serialize, Deserialize)]
 struct Lossy;
 
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+struct Receipt {
+    #[serde(skip)]
+    number: u8,
+}
+
 impl StateMachine for Lossy {
     type Command = ();
-    type Reply = Option<()>;
+    type Reply = Receipt;
 
-    fn apply(&mut self, (): ()) -> Option<()> {
-        Some(())
+    fn apply(&mut self, (): ()) -> Receipt {
+        Receipt { number: 7 }
     }
 }
 
 #[test]
 fn a_reply_that_a_retry_cannot_receive_is_found() {
     let report = report(|| _ = simulate(|| Lossy, |_| (), |_| ()));
-    assert!(report.contains("a retry cannot receive Value(Some(()))"), "{report}");
+    let expected = "a retry cannot receive Value { value: Receipt { number: 7 }";
+    assert!(report.contains(expected), "{report}");
 }
