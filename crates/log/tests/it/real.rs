@@ -152,12 +152,12 @@ fn another_members_directory_is_rejected() {
     let directory = tempfile::tempdir().unwrap();
     drop(open(directory.path(), IDENTITY).unwrap());
 
-    for other in [Identity { member: 0x99, ..IDENTITY }, Identity { cluster: 0x99, ..IDENTITY }] {
+    for other in [Identity { member: 99, ..IDENTITY }, Identity { cluster: 0x99, ..IDENTITY }] {
         let error = open(directory.path(), other).unwrap_err();
         assert!(matches!(error, OpenError::Foreign { .. }), "{error}");
 
         let text = error.to_string();
-        assert!(text.contains("member 11 of cluster c1"), "{text}");
+        assert!(text.contains("member 17 of cluster c1"), "{text}");
         assert!(text.contains("99"), "{text}");
     }
 
