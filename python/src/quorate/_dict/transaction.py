@@ -62,7 +62,8 @@ class Transaction(NamedTuple):
         if self.ttl is not None and self.set is NO_PAIRS:
             raise TypeError(
                 "'ttl' applies only to the keys in 'set', so nothing would expire; pass those "
-                "keys, or let messages expire with Queue.configure(max_age=...)"
+                "keys, let a counter expire with increment(key, ttl=...), or let messages expire "
+                "with Queue.configure(max_age=...)"
             )
         if self.keep_ttl and self.set is NO_PAIRS:
             raise TypeError("'keep_ttl' applies only to the keys in 'set'; pass those keys")

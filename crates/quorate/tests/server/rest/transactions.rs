@@ -178,6 +178,17 @@ async fn a_sale_is_one_request_that_counts_stores_and_sends() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn the_ttl_of_the_query_is_refused_if_it_can_only_mean_a_counter() {
+    let cluster = Cluster::start(1).await;
+    let member = &cluster.members[0];
+
+    let call = r#"POST /txn?ttl=1 {"then":[{"increment":{"key":"calls"}}]}"#;
+    assert_fails(member, call, 400, None).await;
+
+    assert_fails(member, "GET /kv/calls", 404, None).await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_ttl_of_the_query_reaches_only_the_puts_without_their_own() {
     let cluster = Cluster::start(1).await;
     let member = &cluster.members[0];

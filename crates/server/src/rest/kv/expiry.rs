@@ -57,6 +57,18 @@ pub(super) fn expiring(put: &PutRequest, Ttl(ttl): Ttl) -> Result<Request, ApiEr
 
 /// Gives a time to live to those puts of both branches that have none of their own.
 pub(super) fn expire_puts(txn: &mut TxnRequest, ttl: Ttl) -> Result<(), ApiError> {
+    // Without a put, the TTL was meant for the counter, which would stay forever.
+    let has_put = txn.operations().any(|operation| matches!(operation, Request::RequestPut(_)));
+    let has_lasting_counter = txn.operations().any(
+        |operation| matches!(operation, Request::RequestIncrement(increment) if increment.ttl == 0),
+    );
+    if has_lasting_counter && !has_put {
+        return Err(ApiError::bad_request(
+            "?ttl= applies only to puts, so nothing would expire; give a counter its own, as in \
+             {\"increment\":{\"key\":\"calls\",\"ttl\":60}}",
+        ));
+    }
+
     for op in txn.success.iter_mut().chain(&mut txn.failure) {
         if let Some(Request::RequestPut(put)) = &op.request {
             op.request = Some(expiring(put, ttl)?);
