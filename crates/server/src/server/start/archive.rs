@@ -67,10 +67,10 @@ fn advice_for_empty_cluster(url: &str) -> String {
     format!(
         "this member would bootstrap an empty cluster, but its --backup-url already has a \
          continuous backup. Check that the data directory is mounted, and start any member that \
-         still has data. To restore that backup, start all initial members with --initial-restore \
-         {url} (in the chart: startFromSnapshot). For an empty cluster, give them another \
-         --backup-url, or begin a new archive there with --backup-new-archive (in the chart: \
-         backup.newArchive)"
+         still has data. To restore that backup, see docs/operating/backup.md#restore, or start \
+         all initial members once with --initial-restore {url} (in the chart: startFromSnapshot). \
+         For an empty cluster, give them another --backup-url, or begin a new archive there with \
+         --backup-new-archive (in the chart: backup.newArchive)"
     )
 }
 
