@@ -1,8 +1,8 @@
 //! A hash of everything that a value shows to serde, by which two values are compared.
 //!
-//! It covers more than any encoding: the width of each number, the name of each type, and each
-//! `Some`. It therefore notices if an `untagged` enum comes back as another variant. No fingerprint
-//! is stored, so the hash may change.
+//! It covers more than any encoding: the width of each number, the name of each type, the type
+//! of each collection, and each `Some`. It therefore notices if an `untagged` enum comes back as
+//! another variant. No fingerprint is stored, so the hash may change.
 
 use std::cell::Cell;
 use std::hash::{BuildHasher, Hash};
@@ -204,11 +204,24 @@ impl<'a> Serializer for Hasher<'a> {
             return Ok(hash((Kind::List, bytes)));
         }
 
-        let mut list = self.serialize_seq(None)?;
+        let mut list = self.compound((Kind::List, typeid::of::<I>()), self.order);
         for element in elements {
             list.add((), &element)?;
         }
         Ok(list.finish())
+    }
+
+    fn collect_map<K, V, I>(self, entries: I) -> Result<u64, Error>
+    where
+        K: Serialize,
+        V: Serialize,
+        I: IntoIterator<Item = (K, V)>,
+    {
+        let mut map = self.compound((Kind::Map, typeid::of::<I>()), self.order);
+        for (key, value) in entries {
+            map.add(self.child(&key)?, &value)?;
+        }
+        Ok(map.finish())
     }
 
     #[inline]

@@ -146,7 +146,8 @@ pub trait StateMachine: Snapshot + Send + 'static {
 #[non_exhaustive]
 pub struct Position {
     /// The index, which no other command has. Indexes ascend with gaps, so they can serve as ids,
-    /// as fencing tokens and as the cursors of a feed.
+    /// as fencing tokens and as the cursors of a feed. A restored or forced cluster has lost
+    /// commands, and assigns their indexes again.
     pub index: u64,
     /// The term of the leader that has appended the command. If a leader's task puts its own term
     /// into a command, the two differ once that leader was deposed.

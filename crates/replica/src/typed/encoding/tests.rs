@@ -1,6 +1,6 @@
 //! Each value comes back as it was, or is refused with its cause.
 
-use std::collections::{BTreeMap, HashMap, HashSet};
+use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::fmt::Debug;
 use std::net::IpAddr;
 
@@ -291,6 +291,11 @@ fn a_value_that_would_come_back_changed_is_refused() {
         Narrow(u32),
         Wide(u64),
         Id(Id),
+        Set(BTreeSet<u32>),
+        List(Vec<u32>),
+        Names(Vec<String>),
+        Counts(BTreeMap<String, u32>),
+        Labels(BTreeMap<String, String>),
     }
 
     #[derive(Clone, Serialize, Deserialize)]
@@ -311,6 +316,9 @@ fn a_value_that_would_come_back_changed_is_refused() {
 
     assert_refused(&Overlapping::Wide(5), "`untagged` enum");
     assert_refused(&Overlapping::Id(Id(u64::MAX)), "`untagged` enum");
+    assert_refused(&Overlapping::List(vec![3, 1, 2]), "`untagged` enum");
+    assert_refused(&Overlapping::Names(Vec::new()), "`untagged` enum");
+    assert_refused(&Overlapping::Labels(BTreeMap::new()), "`untagged` enum");
     assert_refused(&OtherDefault { limit: None }, "whose default is not the omitted value");
     assert_refused(&NoDefault { list: Vec::new() }, "missing field `list`");
 }
