@@ -28,7 +28,7 @@ use quorate_replica::{
     Availability, ConnectionClass, Deltas, HistoryId, Impairment, Members, RawStateMachine,
     Upgrade, Version, WriteSnapshot,
 };
-use tokio::sync::{mpsc, oneshot, watch};
+use tokio::sync::{Mutex, mpsc, oneshot, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::sleep;
 
@@ -117,6 +117,8 @@ pub(crate) struct Inner {
     /// True once the state is known to include everything that this member had applied before its
     /// restart.
     has_caught_up: AtomicBool,
+    /// The lock that a backup holds from its capture until its file is complete.
+    backup_turn: Arc<Mutex<()>>,
     local: LocalIdentity,
 }
 
@@ -170,6 +172,7 @@ impl Inner {
             availability,
             applied_index,
             has_caught_up: AtomicBool::new(false),
+            backup_turn: Arc::default(),
             local,
         };
         Ok(Arc::new(inner))
@@ -813,10 +816,17 @@ where
     /// Fails if the file cannot be written, or if the node stops.
     pub async fn backup(&self, path: impl Into<PathBuf>) -> Result<(), BackupError> {
         let path = path.into();
+
+        // A write continues after its call is cancelled. Without the lock, it could end after a
+        // later backup, and replace that with older data.
+        let turn = self.inner.backup_turn.clone().lock_owned().await;
         self.linearize().await?;
         let (last, version, state) = self.capture().await?;
 
-        let writing = spawn_blocking(move || backup_file::write(&path, last, version, state));
+        let writing = spawn_blocking(move || {
+            let _turn = turn;
+            backup_file::write(&path, last, version, state)
+        });
         match writing.await {
             Ok(result) => result,
             Err(error) if error.is_panic() => resume_unwind(error.into_panic()),

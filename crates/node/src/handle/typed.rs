@@ -290,6 +290,8 @@ impl<M: StateMachine> Node<M> {
     /// Writes the whole state to a file, which it replaces atomically. The backup contains every
     /// command that any member answered before this call. [`NodeBuilder::restore`] reads it.
     ///
+    /// A member writes one backup at a time, and finishes the write even if its call is cancelled.
+    ///
     /// # Errors
     /// Fails if the file cannot be written, or if the member stops.
     pub async fn backup(&self, path: impl Into<PathBuf>) -> Result<(), BackupError> {
@@ -311,6 +313,7 @@ impl<M: StateMachine> Node<M> {
     ///
     /// If the log since the last snapshot is long, the member first spends up to three seconds on
     /// another one, so that its next start is short. It then abandons an unfinished snapshot.
+    /// It cannot interrupt your state machine, so it waits for a running `apply` or restore.
     pub async fn stop(&self) -> Halted {
         self.raw.stop().await
     }

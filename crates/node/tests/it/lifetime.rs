@@ -159,6 +159,35 @@ async fn a_stop_does_not_wait_for_a_snapshot_that_never_ends() {
 }
 
 #[tokio::test]
+async fn a_cancelled_backup_does_not_replace_a_later_one() {
+    let site = Site::new();
+    let file = site.dir.path().join("backup");
+    let (begun, mut has_begun) = unbounded_channel();
+    let (results, receiver) = channel();
+    let writer = Some(Writer { begun, results: Arc::new(Mutex::new(receiver)) });
+    let node = site.start(Counter { count: 0, writer }).await;
+
+    tokio::select! {
+        result = node.backup(&file) => panic!("the writer waits, but the call ended: {result:?}"),
+        _ = has_begun.recv() => {}
+    }
+    count_ten(&node).await;
+
+    let release = async {
+        for _ in 0..10 {
+            node.linearize().await.unwrap();
+        }
+        assert!(has_begun.is_empty(), "the second backup has overtaken the first");
+        (0..2).for_each(|_| results.send(Ok(())).unwrap());
+    };
+    tokio::join!(node.backup(&file), release).0.unwrap();
+
+    let restored = Site::new();
+    restored.builder().restore(&file).unwrap();
+    assert_eq!(count_ten(&restored.start(Counter::default()).await).await, 20);
+}
+
+#[tokio::test]
 async fn a_failed_snapshot_shows_in_the_status_until_one_succeeds() {
     let site = Site::new();
     let (begun, _) = unbounded_channel();
