@@ -11,6 +11,9 @@ const AGE_MIN = 800;
 /** The minimum age of a result before it is loaded again, as a multiple of its loading time. */
 const AGE_FACTOR = 10;
 
+/** The limit of that age. Without it, one slow load would freeze a view for minutes. */
+const AGE_MAX = 10_000;
+
 // Requests
 
 /** The prefix of the JSON gateway at which a certificate names a user. */
@@ -242,7 +245,7 @@ async function publishOnceLoaded(entry, result, begunAt) {
   let delay = 0;
   try {
     await result;
-    delay = (performance.now() - begunAt) * AGE_FACTOR;
+    delay = Math.min((performance.now() - begunAt) * AGE_FACTOR, AGE_MAX);
   } catch {
     // No stamp equals NaN, so the load is retried even if nothing changes.
     entry.stamp = NaN;
