@@ -174,6 +174,32 @@ async fn no_request_that_has_waited_for_an_election_sees_an_overdue_key() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn no_write_that_has_waited_for_a_start_sees_an_overdue_key() {
+    let mut cluster = Cluster::start(3).await;
+    write_keys(&cluster).await;
+    for member in &mut cluster.members {
+        member.stop().await;
+    }
+    sleep(Duration::from_secs(100)).await;
+
+    let (member, others) = cluster.members.split_first_mut().unwrap();
+    member.start().await;
+    let requests = [Request::new("DELETE", "/kv/txn"), Request::new("POST", "/increment/counter")];
+    let start_others = async {
+        sleep(Duration::from_secs(1)).await;
+        for other in others {
+            other.start().await;
+        }
+    };
+    let answers = join_all(requests.iter().map(|it| member.send(it)));
+    let (answers, ()) = tokio::join!(answers, start_others);
+
+    let [delete, increment] = answers.try_into().unwrap();
+    assert_eq!(delete.status, 404);
+    assert_eq!(increment.json()["value"], 1);
+}
+
+#[tokio::test(start_paused = true)]
 async fn the_remaining_time_does_not_start_again_after_a_restart() {
     let mut cluster = Cluster::start(1).await;
     let lease = put_leased(&cluster, "grpc", true).await;

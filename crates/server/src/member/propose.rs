@@ -147,6 +147,14 @@ impl Call {
         loop {
             let identity = self.authorize(entry.access()).await?;
             entry.principal = identity.map_or(Principal::Anonymous, Principal::User);
+
+            // A starting member first compares the clocks, and raises a restored revision. Until
+            // then, it cannot tell which keys are overdue either.
+            let has_started = &self.member.lifecycle.has_time_and_revision;
+            if !has_started.initialized() {
+                // The box keeps the future of every other write small.
+                Box::pin(self.member.in_time(has_started.wait())).await?;
+            }
             self.await_expiry_before_write(entry.access()).await?;
 
             let has_compared_clocks = self.member.clock.compared.initialized();
@@ -206,12 +214,6 @@ impl Call {
         entry: &mut Entry,
         cancellation: Option<&Cancellation>,
     ) -> Result<Option<Reply>, Error> {
-        // A starting member first compares the clocks, and raises a restored revision.
-        if !self.member.lifecycle.has_time_and_revision.initialized() {
-            // The box keeps the future of every other write small.
-            Box::pin(self.member.lifecycle.has_time_and_revision.wait()).await;
-        }
-
         self.member.require_release(entry.release()).await?;
 
         // If the caller leaves, the proposal continues, so the guard keeps its charges.
