@@ -118,7 +118,7 @@ impl Secured {
             member.stderr.wait_for(READY);
         }
 
-        let outcome = run_command(&mut self.shell(&format!("{exports}exec {line}")));
+        let outcome = run_command(&mut self.shell(&format!("{exports}exec /usr/bin/env {line}")));
         let is_expected = if let Some((_, text)) = line.split_once("# fails: ") {
             outcome.code != Some(0) && outcome.stderr.contains(text)
         } else {
