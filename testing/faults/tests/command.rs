@@ -131,7 +131,7 @@ fn an_interrupted_or_killed_run_leaves_no_mount() {
 #[ignore = "needs loop devices, ptrace and xfs_io"]
 fn members_that_omit_their_syncs_fail_a_loss_of_power() {
     // strace skips each call, and reports a success. With `-D`, the member keeps its process id.
-    let strace = "strace -Df -o /dev/null -e trace=fdatasync -e inject=fdatasync:retval=0";
+    let strace = "strace -Df --seccomp-bpf -o /dev/null -e fdatasync -e inject=fdatasync:retval=0";
     let sandbox = Sandbox::new(&format!("exec {strace} '{}' serve \"$@\"", program()));
     let mut command = sandbox.command(&["--kinds=power-loss-all", "--no-skip", "--json"]);
 

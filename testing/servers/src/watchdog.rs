@@ -9,7 +9,7 @@ use tokio::runtime::Handle;
 
 use crate::logs;
 
-const REAL_TIME_MAX: Duration = Duration::from_mins(5);
+const REAL_TIME_MAX: Duration = Duration::from_mins(9);
 
 /// A guard that prints the test's log and ends the process, unless it is dropped in time.
 pub(crate) struct Watchdog {

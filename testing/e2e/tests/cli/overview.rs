@@ -38,7 +38,8 @@ fn an_outage_outlasts_the_restart_of_its_only_witness() {
     browser.wait_for(&format!("{EVENTS}.some((text) => text.startsWith('n2 has no leader'))"));
 
     // The missing members could be serving behind a partition.
-    assert!(browser.text(&text_of("figures-hint")).contains("record of n1, n3 is unavailable"));
+    let hint = text_of("figures-hint");
+    browser.wait_for(&format!("{hint}.includes('record of n1, n3 is unavailable')"));
     let noticed = Instant::now();
     cluster.members[1].stop();
     cluster.members[1].start();
@@ -61,7 +62,7 @@ fn an_outage_outlasts_the_restart_of_its_only_witness() {
     // The record of n3 is still missing.
     Request::new("GET", "/kv?prefix=k").send(cluster.members[1].client_port).unwrap();
     browser.wait_for("document.querySelector('#figures .minimum:not([d=\"\"])')");
-    assert!(browser.text(&text_of("figures-hint")).contains("A dashed line is a minimum"));
+    assert!(browser.text(&hint).contains("A dashed line is a minimum"));
     assert_eq!(browser.errors(), [""; 0]);
 }
 

@@ -12,7 +12,8 @@ use std::time::{Duration, Instant};
 use quorate_harness::ports;
 use quorate_harness::programs::profile_folder;
 
-const TIMEOUT: Duration = Duration::from_secs(60);
+/// On a slow, busy machine, SQLite needs over a minute to reach its limit of steps.
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// Returns the path of an example's binary. `cargo test` builds it, but not with `--test`.
 fn program(example: &str) -> PathBuf {
