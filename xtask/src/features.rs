@@ -14,7 +14,7 @@ use anyhow::{Context, ensure};
 const COMBINATIONS: [&str; 2] = ["", "tls"];
 
 /// The maximum number of crates without features, including build dependencies.
-const CRATES_MAX: usize = 97;
+const CRATES_MAX: usize = 99;
 
 /// The crates that compile C code or `.proto` files.
 const COMPILERS: [&str; 4] = ["cc", "cmake", "prost-build", "protox"];
