@@ -16,12 +16,14 @@ use tempfile::TempDir;
 const GUIDE: &str = include_str!("../../../../../docs/operating/security.md");
 const FIRST_CLUSTER: &str = include_str!("../../../../../docs/operating/cluster.md");
 
-/// The commands that start the cluster of [`FIRST_CLUSTER`] without systemd.
+/// The commands that start the cluster of [`FIRST_CLUSTER`] without systemd, and set its variables.
 const START: &str = "\
 quorate certs create n1=10.0.0.1 n2=10.0.0.2 n3=10.0.0.3
 quorate serve --config cluster.toml --member n1
 quorate serve --config cluster.toml --member n2
 quorate serve --config cluster.toml --member n3
+export QUORATE_ENDPOINTS=https://10.0.0.1:2379,https://10.0.0.2:2379,https://10.0.0.3:2379
+export QUORATE_CLIENT_CERTS=certs/root
 ";
 
 /// Returns the cluster file and the commands of the guide, with loopback addresses and free ports.
