@@ -445,7 +445,9 @@ impl<W: Workload> World<W> {
         }
 
         self.before_receiving(to, &message);
-        let Some(replica) = &mut self.members[to].replica else { return };
+        let here = &mut self.members[to];
+        let Some(replica) = &mut here.replica else { return };
+        here.snapshots.on_received(&message.body, replica.last_included().index);
         replica.receive(now, message);
         self.process_effects(to);
     }

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use quorate_log::{Block, Log, MemDisk};
-use quorate_raft::{EntryId, Index, Instant};
+use quorate_raft::{EntryId, Index, Instant, Term};
+use quorate_replica::Body;
 
 use crate::checkers::{Checker, ensure, violated};
 use crate::runner::Mark;
@@ -37,6 +38,14 @@ impl SnapshotRecord {
     /// Records a failure or a transfer, either of which may leave files behind.
     pub(crate) fn on_disturbed(&mut self) {
         self.regular = [None; 2];
+    }
+
+    /// Records a peer's request for any snapshot after the `newest` one. A peer that has lost a
+    /// value sends it, and the member then writes a snapshot before it is due.
+    pub(crate) fn on_received(&mut self, body: &Body, newest: Index) {
+        if let Body::SnapshotRequest { last_included: wanted, .. } = body {
+            self.was_requested |= wanted.term == Term::ZERO && newest < wanted.index;
+        }
     }
 }
 
