@@ -79,6 +79,11 @@ fn hash(parts: impl Hash) -> u64 {
     FixedState::default().hash_one(parts)
 }
 
+#[cold]
+fn too_deep() -> Error {
+    Error::custom(format_args!("it has over {DEPTH_MAX} levels of nesting; flatten it"))
+}
+
 /// A serializer whose result is the hash of the value.
 #[derive(Clone, Copy)]
 struct Hasher<'a> {
@@ -88,10 +93,10 @@ struct Hasher<'a> {
 }
 
 impl<'a> Hasher<'a> {
+    #[inline]
     fn child<T: Serialize + ?Sized>(self, value: &T) -> Result<u64, Error> {
         if DEPTH_MAX < self.depth {
-            let text = format_args!("it has over {DEPTH_MAX} levels of nesting; flatten it");
-            return Err(Error::custom(text));
+            return Err(too_deep());
         }
         value.serialize(Self { depth: self.depth + 1, ..self })
     }
@@ -199,9 +204,7 @@ impl<'a> Serializer for Hasher<'a> {
     fn collect_seq<I: IntoIterator<Item: Serialize>>(self, elements: I) -> Result<u64, Error> {
         let elements = elements.into_iter();
         if byte_lists::iterates_bytes(&elements) {
-            let mut bytes = Vec::new();
-            byte_lists::copy(elements, &mut bytes);
-            return Ok(hash((Kind::List, bytes)));
+            return Ok(byte_lists::fold(elements, hash(Kind::List), |sum, part| hash((sum, part))));
         }
 
         let mut list = self.compound((Kind::List, typeid::of::<I>()), self.order);
@@ -281,6 +284,7 @@ struct Compound<'a> {
 }
 
 impl Compound<'_> {
+    #[inline]
     fn add<T: Serialize + ?Sized>(&mut self, key: impl Hash, value: &T) -> Result<(), Error> {
         let child = self.hasher.child(value)?;
         self.sum = match self.order {
@@ -303,6 +307,7 @@ macro_rules! compounds {
             type Ok = u64;
             type Error = Error;
 
+            #[inline]
             fn $method<T>(&mut self, $($name: Name,)? value: &T) -> Result<(), Error>
             where
                 T: Serialize + ?Sized,

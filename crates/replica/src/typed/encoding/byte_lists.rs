@@ -12,6 +12,9 @@ use serde::ser::{self, Impossible, Serialize, Serializer};
 
 use super::Error;
 
+/// The size of the parts in [`fold`].
+const PART_BYTES: usize = 512;
+
 /// Returns whether an iterator is that of a slice or a vector of bytes.
 pub(in crate::typed) fn iterates_bytes<I>(_: &I) -> bool {
     typeid::of::<I>() == typeid::of::<slice::Iter<'_, u8>>()
@@ -20,7 +23,27 @@ pub(in crate::typed) fn iterates_bytes<I>(_: &I) -> bool {
 /// Appends the elements of an iterator that [iterates bytes](iterates_bytes). The compiler turns
 /// this into one copy.
 pub(in crate::typed) fn copy(bytes: impl Iterator<Item: Serialize>, out: &mut Vec<u8>) {
-    out.extend(bytes.map(|byte| byte.serialize(OnlyByte).expect("the elements are bytes")));
+    out.extend(bytes.map(as_byte));
+}
+
+/// Passes the elements of such an iterator to `add` in parts, without an allocation.
+pub(in crate::typed) fn fold<T>(
+    mut bytes: impl Iterator<Item: Serialize>,
+    mut sum: T,
+    add: impl Fn(T, &[u8]) -> T,
+) -> T {
+    let mut buffer = [0; PART_BYTES];
+
+    while let length @ 1.. = bytes.size_hint().0.min(PART_BYTES) {
+        let part = &mut buffer[..length];
+        part.fill_with(|| as_byte(bytes.next().expect("the hint of a slice is exact")));
+        sum = add(sum, part);
+    }
+    sum
+}
+
+fn as_byte(element: impl Serialize) -> u8 {
+    element.serialize(OnlyByte).expect("the elements are bytes")
 }
 
 /// Passes `bytes` to `visitor` as a list.

@@ -1,5 +1,7 @@
 //! The deserializer of 0.6, for the format in `write.rs`.
 
+use std::hint::select_unpredictable;
+
 use rmp::Marker;
 use serde::de::value::{BorrowedStrDeserializer, MapAccessDeserializer};
 use serde::de::{
@@ -7,7 +9,7 @@ use serde::de::{
 };
 use serde::forward_to_deserialize_any;
 
-use super::write::{BYTE_LIST, I128, U128};
+use super::write::{BYTE_LIST, FIX_POS_MAX, I128, U128};
 use super::{Blobs, Error, TRAILING_BYTES, UnknownFields, byte_lists};
 
 /// Decodes a value that fills `bytes`.
@@ -149,6 +151,12 @@ impl<'de> Reader<'de> {
         }
     }
 
+    /// Reads any value, outside of the code of a fast path.
+    #[cold]
+    fn deserialize_other<V: Visitor<'de>>(&mut self, visitor: V) -> Result<V::Value, Error> {
+        self.deserialize_any(visitor)
+    }
+
     /// Lets `visit` read the content of a list or a map. Fails unless it reads all of it.
     fn elements<T>(
         &mut self,
@@ -171,13 +179,26 @@ impl<'de> Deserializer<'de> for &mut Reader<'de> {
     type Error = Error;
 
     forward_to_deserialize_any! {
-        bool i8 i16 i32 i64 i128 u8 u16 u32 u64 u128 f32 f64 char str string unit unit_struct tuple
+        bool i8 i16 i32 i64 i128 u16 u32 u64 u128 f32 f64 char str string unit unit_struct tuple
         tuple_struct map struct
     }
 
     fn deserialize_any<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
         let token = self.token()?;
         self.visit(token, visitor)
+    }
+
+    /// Reads the two forms that the writer uses without a branch between them.
+    #[inline]
+    fn deserialize_u8<V: Visitor<'de>>(self, visitor: V) -> Result<V::Value, Error> {
+        let &[first, second, ..] = self.rest else { return self.deserialize_other(visitor) };
+        let is_long = first == Marker::U8.to_u8();
+        if FIX_POS_MAX < select_unpredictable(is_long, 0, first) {
+            return self.deserialize_other(visitor);
+        }
+
+        self.rest = &self.rest[1 + usize::from(is_long)..];
+        visitor.visit_u64(select_unpredictable(is_long, second, first).into())
     }
 
     /// Accepts a list of bytes too, so that a field may change from `Vec<u8>` to `Bytes`.
@@ -263,6 +284,7 @@ struct Elements<'a, 'de> {
 impl<'de> SeqAccess<'de> for Elements<'_, 'de> {
     type Error = Error;
 
+    #[inline]
     fn next_element_seed<S>(&mut self, seed: S) -> Result<Option<S::Value>, Error>
     where
         S: DeserializeSeed<'de>,

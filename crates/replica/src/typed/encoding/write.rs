@@ -10,6 +10,8 @@
 //! | a list of `u8` | the extension [`BYTE_LIST`] |
 //! | an integer beyond 64 bits | the extension [`U128`] or [`I128`], big-endian |
 
+use std::hint::select_unpredictable;
+
 use rmp::Marker;
 use rmp::encode::{
     write_array_len, write_bin_len, write_bool, write_ext_meta, write_f32, write_f64,
@@ -24,6 +26,9 @@ use super::{Error, MARK, byte_lists};
 pub(super) const BYTE_LIST: i8 = 0;
 pub(super) const U128: i8 = 1;
 pub(super) const I128: i8 = 2;
+
+/// The largest number that is its own marker.
+pub(super) const FIX_POS_MAX: u8 = 0x7f;
 
 type Name = &'static str;
 
@@ -83,9 +88,21 @@ impl<'a> Serializer for Writer<'a> {
     scalars! {
         write_bool: serialize_bool(bool);
         write_sint: serialize_i8(i8) serialize_i16(i16) serialize_i32(i32) serialize_i64(i64);
-        write_uint: serialize_u8(u8) serialize_u16(u16) serialize_u32(u32) serialize_u64(u64);
+        write_uint: serialize_u16(u16) serialize_u32(u32) serialize_u64(u64);
         write_f32: serialize_f32(f32);
         write_f64: serialize_f64(f64);
+    }
+
+    /// Writes what `write_uint` would. The bytes of a hash or an id are random, so the processor
+    /// would mispredict a branch on their size.
+    #[inline]
+    fn serialize_u8(self, value: u8) -> Result<(), Error> {
+        let is_short = value <= FIX_POS_MAX;
+        let first = select_unpredictable(is_short, value, Marker::U8.to_u8());
+
+        self.out.extend_from_slice(&[first, value]);
+        self.out.truncate(self.out.len() - usize::from(is_short));
+        Ok(())
     }
 
     fn serialize_i128(self, value: i128) -> Result<(), Error> {
@@ -241,6 +258,7 @@ struct Elements<'a> {
 }
 
 impl Elements<'_> {
+    #[inline]
     fn add<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
         self.count += 1;
         value.serialize(Writer { out: self.out })
@@ -263,6 +281,7 @@ macro_rules! compounds {
             type Ok = ();
             type Error = Error;
 
+            #[inline]
             fn $method<T>(&mut self, $($name: Name,)? value: &T) -> Result<(), Error>
             where
                 T: Serialize + ?Sized,
