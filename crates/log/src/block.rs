@@ -4,7 +4,7 @@
 //! **Invariant:** a [`Block`] holds exactly `count` well-formed entries, `count` is at least 1, and
 //! no index overflows. Untrusted bytes must pass through [`Block::parse`].
 
-use bytes::{Bytes, BytesMut};
+use bytes::Bytes;
 use quorate_raft::{EntryId, Index, Term};
 
 use crate::format::{field, narrow, u32_at, u64_at, wide};
@@ -314,7 +314,7 @@ fn entry_bytes(bytes: &[u8]) -> Option<usize> {
 #[derive(Debug, Default)]
 pub struct BlockBuilder {
     count: u32,
-    bytes: BytesMut,
+    bytes: Vec<u8>,
 }
 
 impl BlockBuilder {
@@ -327,7 +327,19 @@ impl BlockBuilder {
     /// Adds an entry. The body must not exceed [`Block::BODY_BYTES_MAX`], and the block must not
     /// exceed [`Block::BYTES_MAX`]. Callers enforce much lower limits on proposals.
     pub fn push(&mut self, kind: EntryKind, incarnation: u64, sequence: u64, body: &[u8]) {
-        let length = FRAME_BYTES + body.len();
+        self.push_parts(kind, incarnation, sequence, [&[], body]);
+    }
+
+    /// Like [`Self::push`], for a body that consists of a header and a payload.
+    #[inline]
+    pub fn push_parts(
+        &mut self,
+        kind: EntryKind,
+        incarnation: u64,
+        sequence: u64,
+        [header, payload]: [&[u8]; 2],
+    ) {
+        let length = FRAME_BYTES + header.len() + payload.len();
         assert!(wide(self.bytes.len() + length) <= Block::BYTES_MAX, "a block grew too long");
 
         self.bytes.reserve(length);
@@ -335,7 +347,8 @@ impl BlockBuilder {
         self.bytes.extend_from_slice(&[kind.code()]);
         self.bytes.extend_from_slice(&incarnation.to_le_bytes());
         self.bytes.extend_from_slice(&sequence.to_le_bytes());
-        self.bytes.extend_from_slice(body);
+        self.bytes.extend_from_slice(header);
+        self.bytes.extend_from_slice(payload);
         self.count += 1;
     }
 
@@ -361,7 +374,7 @@ impl BlockBuilder {
     #[must_use]
     pub fn finish(self, first: Index, term: Term) -> Block {
         assert!(self.count > 0, "a block holds at least one entry");
-        let block = Block { first, term, count: self.count, bytes: self.bytes.freeze() };
+        let block = Block { first, term, count: self.count, bytes: self.bytes.into() };
         block.at(first, term)
     }
 }

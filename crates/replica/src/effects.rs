@@ -23,10 +23,11 @@ pub struct Effects<D: Disk, M, R = <M as RawStateMachine>::Reply> {
     pub checkpoint_jobs: Vec<CheckpointJob<D>>,
     /// The highest sequence number of the proposals whose outcome is unknown, because an installed
     /// snapshot may contain them. Proposals up to this number receive no reply, unless it is in
-    /// `replies`.
+    /// `replies`. Those in a [shared session](crate::Proposal::InSharedSession) are retried, and
+    /// receive theirs later.
     pub unanswered: Option<u64>,
-    /// The replies to proposals, in ascending order of sequence number. They may include
-    /// abandoned ones.
+    /// The replies to proposals, in ascending order of sequence number, except for those of
+    /// retried ones. They may include abandoned ones.
     pub replies: Vec<(u64, R)>,
     /// The ticket up to which reads may be served from the current state.
     pub reads: Option<ReadTicket>,

@@ -168,6 +168,7 @@ pub use message::{
     SnapshotChunk, Suspension,
 };
 pub use notice::{CheckOutcome, Notice};
+pub use proposals::Proposal;
 pub use proposals::progress::RequestProgress;
 pub use reads::BoundedRead;
 pub use recovery::salvage::StoppedMember;

@@ -12,6 +12,9 @@ pub struct Limits {
     pub apply_bytes_max: u64,
     /// The maximum number of incarnations whose last applied proposal a snapshot records.
     pub incarnations_max: usize,
+    /// The maximum number of unacknowledged commands in one shared session. The session table must
+    /// cache this many replies for one client.
+    pub session_commands_max: u64,
 }
 
 impl Default for Limits {
@@ -21,6 +24,7 @@ impl Default for Limits {
             batch_bytes_max: 512 << 10,
             apply_bytes_max: 1 << 20,
             incarnations_max: 1024,
+            session_commands_max: 1024,
         }
     }
 }

@@ -126,6 +126,7 @@ fn settings(members: usize) -> Settings {
         users: false,
         key_bytes: 0,
         one_read: false,
+        shared_sessions: false,
         slow_jobs: 0,
         checkpoint_errors: 0,
         slow_writes: 0,

@@ -5,37 +5,35 @@ use std::mem;
 use std::ops::Range;
 use std::time::Duration;
 
-use bytes::Bytes;
 use parking_lot::Mutex;
 use quorate_log::{ReadError, ReadJob, SyncFailure, Synced};
 use quorate_raft::{EntryId, Index, NodeId};
 use quorate_replica::{
-    AppendRead, ApplyDone, CheckpointDone, Deltas, Impairment, Members, Version, WriteSnapshot,
+    AppendRead, ApplyDone, CheckpointDone, Deltas, Impairment, Members, Proposal, Version,
+    WriteSnapshot,
 };
 use tokio::sync::{Notify, oneshot};
 use tokio::time::Instant;
 
 use super::Machine;
 use super::pending::{Proposer, TransferWaiter};
-use super::replies::{Finished, Query, ReadWaiter, ReplyWaiter};
+use super::replies::{Finished, Query, ReadWaiter, Reader, ReplyWaiter};
 use super::timeline::{RoundTimelines, Stages, Stopwatch, Timeline};
 use crate::membership::change::{Change, ChangeWaiter};
 use crate::status::PendingDetail;
 use crate::storage::Storage;
 use crate::transport::{MembersView, PeerEvent, PeerSink};
 
+/// The number of proposals and reads at which a held batch is released. Its fixed costs are then
+/// small, and the driver should work while the other callers prepare theirs.
+const HELD_MAX: usize = 256;
+
 /// An input of the driver.
 pub(crate) enum Event {
-    /// A client proposes a command.
-    Propose(Bytes, Proposer),
     /// A client no longer wants its command to be sent.
     Abandon(ProposalTicket),
-    /// A client wants a linearizable read.
-    Read(ReadWaiter),
     /// A client wants a read whose state is at most this old.
     ReadWithin(Duration, ReadWaiter),
-    /// A client wants to run a linearizable query on the state machine.
-    Query(Box<dyn Query>),
     /// A client wants to run a query on the local state, which may be stale.
     StaleQuery(Box<dyn Query>),
     /// Like [`Self::StaleQuery`], but the query is so short that the driver runs it.
@@ -101,7 +99,7 @@ impl ProposalTicket {
     }
 }
 
-/// The driver's event queue. Only a push to an empty queue needs to wake the driver.
+/// The driver's event queue. Only the first input of a round needs to wake the driver.
 ///
 /// The queue needs no limit, because its sources are limited: the waiting requests, each peer's
 /// messages in flight, and one disk job.
@@ -112,36 +110,90 @@ pub(crate) struct Inbox {
     wake: Notify,
 }
 
+/// The input of one round. Proposals and reads have lists of their own, which the driver takes
+/// over as they are.
+#[derive(Default)]
+pub(crate) struct Input {
+    pub(super) events: Vec<Event>,
+    pub(super) proposals: Vec<Proposal>,
+    /// The caller of each of the `proposals`, in the same order.
+    pub(super) proposers: Vec<Proposer>,
+    /// The linearizable reads.
+    pub(super) readers: Vec<Reader>,
+    pub(super) timelines: RoundTimelines,
+}
+
+impl Input {
+    fn request_count(&self) -> usize {
+        self.proposals.len() + self.readers.len()
+    }
+}
+
+#[derive(Default)]
 struct Queue {
-    events: Vec<Event>,
-    timelines: RoundTimelines,
+    input: Input,
     last_ticket: ProposalTicket,
+    /// True between [`Inbox::hold`] and [`Inbox::release`].
+    is_held: bool,
 }
 
 impl Queue {
+    /// Returns whether the next round takes proposals or reads.
+    fn has_due_requests(&self) -> bool {
+        let count_min = if self.is_held { HELD_MAX } else { 1 };
+        count_min <= self.input.request_count()
+    }
+
+    fn needs_round(&self) -> bool {
+        !self.input.events.is_empty() || self.has_due_requests()
+    }
+
+    /// Adds the event of a caller, and releases the held requests. An abandonment or a flush that
+    /// overtook its proposals would have no effect on them.
+    fn push_event(&mut self, event: Event) {
+        self.is_held = false;
+        self.input.events.push(event);
+    }
+
     /// Adds a proposal, and returns its ticket.
-    fn push_proposal(&mut self, command: Bytes, waiter: ReplyWaiter) -> ProposalTicket {
+    fn push_proposal(&mut self, proposal: Proposal, waiter: ReplyWaiter) -> ProposalTicket {
         let ticket = self.last_ticket.next();
         self.last_ticket = ticket;
 
-        self.events.push(Event::Propose(command, Proposer { ticket, waiter }));
+        let is_shared = matches!(proposal, Proposal::InSharedSession(_));
+        self.input.proposals.push(proposal);
+        self.input.proposers.push(Proposer { ticket, waiter, is_shared });
         ticket
     }
 }
 
 impl Inbox {
     pub(crate) fn new() -> Self {
-        let queue = Queue {
-            events: Vec::new(),
-            timelines: RoundTimelines::default(),
-            last_ticket: ProposalTicket::default(),
-        };
-        Self { queue: Mutex::new(Some(queue)), wake: Notify::new() }
+        Self { queue: Mutex::new(Some(Queue::default())), wake: Notify::new() }
     }
 
-    /// Adds an event.
+    /// Adds the event of a caller.
     pub(crate) fn push(&self, event: Event) {
-        self.push_with(|queue| queue.events.push(event));
+        self.push_with(|queue| queue.push_event(event));
+    }
+
+    /// Adds the event of a peer or a worker.
+    pub(super) fn report(&self, event: Event) {
+        self.push_with(|queue| queue.input.events.push(event));
+    }
+
+    /// Keeps new proposals and reads from the driver, until there are [`HELD_MAX`] of them.
+    pub(super) fn hold(&self) {
+        self.push_with(|queue| queue.is_held = !queue.has_due_requests());
+    }
+
+    pub(super) fn release(&self) {
+        self.push_with(|queue| queue.is_held = false);
+    }
+
+    /// Adds a linearizable read.
+    pub(crate) fn read(&self, reader: Reader) {
+        self.push_with(|queue| queue.input.readers.push(reader));
     }
 
     /// Adds an event that carries a reply channel. The reply fails if the driver drops the event.
@@ -155,7 +207,7 @@ impl Inbox {
     }
 
     /// Adds a proposal. Returns `None` if the driver has exited.
-    pub(crate) fn propose(&self, command: Bytes, waiter: ReplyWaiter) -> Option<ProposalTicket> {
+    pub(crate) fn propose(&self, command: Proposal, waiter: ReplyWaiter) -> Option<ProposalTicket> {
         self.push_with(|queue| queue.push_proposal(command, waiter))
     }
 
@@ -163,7 +215,7 @@ impl Inbox {
     /// Returns `None` if the driver has exited.
     pub(crate) fn propose_all(
         &self,
-        proposals: Vec<(Bytes, ReplyWaiter)>,
+        proposals: Vec<(Proposal, ReplyWaiter)>,
     ) -> Option<Vec<ProposalTicket>> {
         self.push_with(|queue| {
             let push = |(command, waiter)| queue.push_proposal(command, waiter);
@@ -174,28 +226,34 @@ impl Inbox {
     /// Like [`Self::propose`]. Dropping the stopwatch passes the proposal's stages to `report`.
     pub(crate) fn propose_timed<F: FnMut(Stages)>(
         &self,
-        command: Bytes,
+        command: Proposal,
         waiter: ReplyWaiter,
         report: F,
     ) -> Option<(ProposalTicket, Stopwatch<F>)> {
         let begun = Instant::now();
         self.push_with(|queue| {
             let ticket = queue.push_proposal(command, waiter);
-            let timeline = queue.timelines.writes.get_or_insert_with(|| Timeline::new(begun));
+            let timeline = queue.input.timelines.writes.get_or_insert_with(|| Timeline::new(begun));
             (ticket, Stopwatch { begun, timeline: timeline.clone(), report })
         })
     }
 
-    /// Adds a read. Dropping the result passes the read's stages to `report`.
+    /// Adds a read whose state may be as old as `staleness`. Dropping the result passes the read's
+    /// stages to `report`.
     pub(crate) fn read_timed<F: FnMut(Stages)>(
         &self,
-        event: Event,
+        staleness: Option<Duration>,
+        waiter: ReadWaiter,
         report: F,
     ) -> Option<Stopwatch<F>> {
         let begun = Instant::now();
         self.push_with(|queue| {
-            queue.events.push(event);
-            let timeline = queue.timelines.reads.get_or_insert_with(|| Timeline::new(begun));
+            match staleness {
+                Some(staleness) => queue.push_event(Event::ReadWithin(staleness, waiter)),
+                None => queue.input.readers.push(Reader::Confirm(waiter)),
+            }
+
+            let timeline = queue.input.timelines.reads.get_or_insert_with(|| Timeline::new(begun));
             Stopwatch { begun, timeline: timeline.clone(), report }
         })
     }
@@ -205,11 +263,12 @@ impl Inbox {
     fn push_with<T>(&self, push: impl FnOnce(&mut Queue) -> T) -> Option<T> {
         let mut guard = self.queue.lock();
         let queue = guard.as_mut()?;
-        let was_empty = queue.events.is_empty();
+        let was_woken = queue.needs_round();
         let pushed = push(queue);
+        let must_wake = !was_woken && queue.needs_round();
         drop(guard);
 
-        if was_empty {
+        if must_wake {
             self.wake.notify_one();
         }
         Some(pushed)
@@ -225,32 +284,86 @@ impl Inbox {
         self.wake.notified().await;
     }
 
-    /// Moves the queued events to `into`, which must be empty. Returns the timelines of the
-    /// requests among these events.
-    pub(crate) fn take(&self, into: &mut Vec<Event>) -> RoundTimelines {
-        assert!(into.is_empty(), "the previous batch was processed");
+    /// Moves the queued input to `into`, which must be empty.
+    pub(crate) fn take(&self, into: &mut Input) {
+        let is_empty = into.events.is_empty() && into.request_count() == 0;
+        assert!(is_empty, "the previous round has processed its input");
 
         let mut guard = self.queue.lock();
-        let Some(queue) = guard.as_mut() else { return RoundTimelines::default() };
+        let Some(queue) = guard.as_mut() else { return };
 
-        mem::swap(&mut queue.events, into);
-        mem::take(&mut queue.timelines)
+        if queue.is_held && !queue.has_due_requests() {
+            mem::swap(&mut queue.input.events, &mut into.events);
+        } else {
+            mem::swap(&mut queue.input, into);
+        }
     }
 
-    /// Closes the queue and returns the remaining events.
-    pub(crate) fn close(&self) -> Vec<Event> {
+    /// Closes the queue and returns the remaining input.
+    pub(crate) fn close(&self) -> Input {
         let queue = self.queue.lock().take();
-        queue.map(|queue| queue.events).unwrap_or_default()
+        queue.map(|queue| queue.input).unwrap_or_default()
     }
 }
 
 impl PeerSink for Inbox {
     fn push(&self, event: PeerEvent) {
-        self.push_with(|queue| queue.events.push(Event::Peer(event)));
+        self.report(Event::Peer(event));
     }
 
     /// Wakes the driver, whose next round sends the pending entries.
     fn on_capacity(&self) {
         self.poke();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use bytes::Bytes;
+    use futures_util::FutureExt;
+
+    use super::*;
+
+    fn propose(inbox: &Inbox) -> ProposalTicket {
+        inbox.propose(Bytes::new().into(), oneshot::channel().0).unwrap()
+    }
+
+    /// Returns the number of proposals in the next round, or `None` if the driver sleeps.
+    fn next_round(inbox: &Inbox) -> Option<usize> {
+        inbox.wait().now_or_never()?;
+
+        let mut input = Input::default();
+        inbox.take(&mut input);
+        Some(input.proposals.len())
+    }
+
+    #[test]
+    fn held_proposals_wait_for_a_release_a_full_batch_or_the_event_of_a_caller() {
+        type Step = fn(&Inbox, ProposalTicket);
+        let cases: [(Step, _); 5] = [
+            (|_, _| {}, None),
+            (|inbox, _| inbox.report(Event::TakeCheckpoint), Some(0)),
+            (|inbox, _| inbox.release(), Some(1)),
+            (|inbox, ticket| inbox.push(Event::Abandon(ticket)), Some(1)),
+            (|inbox, _| (1..HELD_MAX).for_each(|_| _ = propose(inbox)), Some(HELD_MAX)),
+        ];
+
+        for (position, (step, expected)) in cases.into_iter().enumerate() {
+            let inbox = Inbox::new();
+            inbox.hold();
+            step(&inbox, propose(&inbox));
+
+            assert_eq!(next_round(&inbox), expected, "case {position}");
+        }
+    }
+
+    #[test]
+    fn a_proposal_that_is_already_due_is_not_held() {
+        let inbox = Inbox::new();
+        propose(&inbox);
+
+        inbox.hold();
+
+        assert_eq!(next_round(&inbox), Some(1));
     }
 }

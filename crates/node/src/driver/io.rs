@@ -1,11 +1,13 @@
 //! The threads for the disk and the state machine, so that neither blocks the driver.
+//!
+//! While the jobs of the state machine are quick, the driver runs them itself; see `relay.rs`.
 
 use std::io;
 use std::mem;
 use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::mpsc::channel;
 use std::thread;
 use std::time::{Duration, Instant};
@@ -16,6 +18,7 @@ use quorate_replica::{AppendJob, ApplyJob, CheckpointDone, CheckpointJob};
 
 use super::encoder::{check_running, write_until_stopped};
 use super::inbox::{Event, Inbox};
+use super::relay::{Errand, Errands, Job};
 use super::replies::{Finished, Query};
 use super::{Machine, STACK_BYTES};
 use crate::driver::priority::lower_priority;
@@ -29,6 +32,10 @@ const FULL_PAUSE: Duration = Duration::from_millis(250);
 /// The pause after each MiB that is freed from a removed file. The pause is several times as long
 /// as freeing a MiB takes, which leaves most of the disk's time to the log.
 const REMOVAL_PAUSE: Duration = Duration::from_millis(7);
+
+/// The average duration up to which the jobs of a worker become errands. Longer ones would delay
+/// the messages of the driver by more than they save.
+const ERRAND_MICROS_MAX: u64 = 250;
 
 /// A function that queues a job, or runs it. The result arrives in the inbox.
 type Worker<J> = Box<dyn Fn(J) + Send>;
@@ -56,12 +63,12 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    /// Starts the threads. They exit when this handle is dropped. With `is_inline`, the driver runs
-    /// all jobs itself instead. That suits a disk in memory, which never blocks.
+    /// Starts the threads. They exit when this handle is dropped. Without `errands`, the driver runs
+    /// all jobs at once instead. That suits a disk in memory, which never blocks.
     pub(crate) fn start(
         inbox: &Arc<Inbox>,
         metrics: &Arc<NodeMetrics>,
-        is_inline: bool,
+        errands: Option<Errands>,
     ) -> io::Result<Self> {
         let is_stopping = Arc::new(AtomicBool::new(false));
         let runner = Arc::new(Runner {
@@ -69,12 +76,12 @@ impl Workers {
             metrics: metrics.clone(),
             is_stopping: is_stopping.clone(),
             download_begun: Mutex::new(Instant::now()),
-            is_inline,
+            errands,
         });
 
         Ok(Self {
             log_writes: runner.spawn("quorate-disk", Priority::Normal, Runner::run_sync)?,
-            apply: runner.spawn("quorate-apply", Priority::Normal, Runner::run_apply)?,
+            apply: runner.spawn("quorate-apply", Priority::Urgent, Runner::run_apply)?,
             log_reads: runner.spawn("quorate-read", Priority::Normal, Runner::run_read)?,
             checkpoints: runner.spawn("quorate-snapshot", Priority::Low, Runner::run_snapshot)?,
             transfers: runner.spawn("quorate-snapio", Priority::Low, Runner::run_snapshot)?,
@@ -157,8 +164,8 @@ struct Runner {
     is_stopping: Arc<AtomicBool>,
     /// The start of the current download, which spans several jobs.
     download_begun: Mutex<Instant>,
-    /// True if jobs run on the thread that submits them.
-    is_inline: bool,
+    /// The queue of the errands, or `None` if all jobs run on the thread that submits them.
+    errands: Option<Errands>,
 }
 
 impl Runner {
@@ -174,26 +181,32 @@ impl Runner {
             // Catch a panic and pass it to the driver, which would otherwise wait forever for the
             // result.
             let result = catch_unwind(AssertUnwindSafe(|| run(&runner, job)));
-            runner.inbox.push(result.unwrap_or_else(Event::Panicked));
+            runner.inbox.report(result.unwrap_or_else(Event::Panicked));
         };
-        if self.is_inline {
-            return Ok(Box::new(run_and_report));
-        }
+        let Some(errands) = self.errands.clone() else { return Ok(Box::new(run_and_report)) };
 
-        let (sender, jobs) = channel();
+        let (worker, jobs) = channel::<Job>();
         let thread = thread::Builder::new().name(name.into()).stack_size(STACK_BYTES);
         thread.spawn(move || {
             if priority == Priority::Low {
                 lower_priority();
             }
-            for job in jobs {
-                run_and_report(job);
-            }
+            jobs.into_iter().for_each(|job| job());
         })?;
 
-        // Ignore the result of the send. The send cannot fail, because the thread runs as long as
-        // the sender exists.
-        Ok(Box::new(move |job| drop(sender.send(job))))
+        let timed = Arc::new(Timed { run: run_and_report, average_micros: AtomicU64::new(0) });
+        Ok(Box::new(move |job| {
+            let is_errand = priority == Priority::Urgent && timed.is_quick();
+            let timed = timed.clone();
+            let job = Box::new(move || timed.run(job));
+
+            // Neither send can fail, because both receivers exist as long as the driver does.
+            if is_errand {
+                errands.send(Errand { job, worker: worker.clone() }).ok();
+            } else {
+                worker.send(job).ok();
+            }
+        }))
     }
 
     fn run_sync(&self, job: SyncJob<Storage>) -> Event {
@@ -203,7 +216,7 @@ impl Runner {
     fn run_apply(&self, MachineJob { job, queries }: MachineJob) -> Event {
         if job.is_loan() {
             let machine = job.machine().expect("only a usable state is lent");
-            self.inbox.push(Event::Queried(run_queries(machine, queries)));
+            self.inbox.report(Event::Queried(run_queries(machine, queries)));
             return Event::Applied(Box::new(job.run()));
         }
 
@@ -262,7 +275,7 @@ impl Runner {
     /// whole head is written in one step, so the check between steps could come too late.
     fn make_interruptible(&self, mut job: CheckpointJob<Storage>) -> CheckpointJob<Storage> {
         if let CheckpointJob::Write(write) = &mut job
-            && !self.is_inline
+            && self.errands.is_some()
         {
             let write_head = mem::replace(&mut write.head, Box::new(|_| Ok(())));
             let is_stopping = self.is_stopping.clone();
@@ -324,6 +337,30 @@ impl Runner {
     }
 }
 
+/// The function of a worker, with the moving average of its duration.
+struct Timed<F> {
+    run: F,
+    average_micros: AtomicU64,
+}
+
+impl<F> Timed<F> {
+    fn is_quick(&self) -> bool {
+        self.average_micros.load(Ordering::Relaxed) <= ERRAND_MICROS_MAX
+    }
+
+    fn run<J>(&self, job: J)
+    where
+        F: Fn(J),
+    {
+        let begun = Instant::now();
+        (self.run)(job);
+
+        let micros = u64::try_from(begun.elapsed().as_micros()).expect("no job runs for ages");
+        let average = self.average_micros.load(Ordering::Relaxed);
+        self.average_micros.store((7 * average + micros) / 8, Ordering::Relaxed);
+    }
+}
+
 /// Runs the queries whose callers still wait.
 fn run_queries(machine: &Machine, queries: Vec<Box<dyn Query>>) -> Vec<Box<dyn Finished>> {
     let mut finished: Vec<Box<dyn Finished>> = Vec::with_capacity(queries.len());
@@ -342,9 +379,12 @@ pub(super) fn pause_removal() {
     thread::sleep(REMOVAL_PAUSE);
 }
 
-/// The scheduling priority of a worker's thread.
+/// The urgency of a worker's jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Priority {
+    /// The quick jobs become errands. A sync does not, because the driver could not send or receive
+    /// while the disk works.
+    Urgent,
     Normal,
     /// The priority of snapshots, which are less urgent than client requests.
     Low,

@@ -12,6 +12,7 @@ mod open;
 pub(crate) mod outbox;
 mod pending;
 pub(crate) mod priority;
+mod relay;
 pub(crate) mod replies;
 mod shutdown;
 pub(crate) mod timeline;
@@ -21,9 +22,9 @@ use std::mem;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::thread::{self, ThreadId};
 use std::time::Duration;
 
-use bytes::Bytes;
 use futures_util::FutureExt;
 use quorate_log::{DiskSpace, SyncFailure, Synced};
 use quorate_raft::{Event as CoreEvent, Instant, Message, NodeId, ReadTicket, Status};
@@ -36,7 +37,7 @@ use tokio::sync::{oneshot, watch};
 use tokio::task::yield_now;
 use tokio::time::{Sleep, sleep};
 
-use self::inbox::{BackupWaiter, Event, Inbox, ProposalTicket};
+use self::inbox::{BackupWaiter, Event, Inbox, Input, ProposalTicket};
 use self::io::{MachineJob, Workers};
 use self::leadership::Leadership;
 use self::logging::PeerWarnings;
@@ -44,7 +45,7 @@ pub(crate) use self::machine::{AnyReply, Machine};
 use self::members::{MembershipState, voter};
 pub(crate) use self::open::{Damage, Launch, OnDamage, local_identity, log_options, start};
 use self::outbox::Outbox;
-use self::pending::{PendingRequests, PendingTransfers, Proposer, TransferWaiter};
+use self::pending::{PendingRequests, PendingTransfers, TransferWaiter};
 use self::replies::{Answers, ReadWaiter, Reader, respond};
 use self::timeline::{Timeline, Timelines};
 use crate::error::{Error, FatalError, Halted};
@@ -125,13 +126,10 @@ struct Driver {
     reason: Halted,
     disk: Storage,
 
-    /// The events of this round. This buffer and the following ones are reused between rounds.
-    events: Vec<Event>,
-    commands: Vec<Bytes>,
-    /// The caller of each of the `commands`, in the same order.
-    proposers: Vec<Proposer>,
+    /// The input of this round. These buffers are reused between rounds.
+    input: Input,
     abandoned: Vec<ProposalTicket>,
-    readers: Vec<Reader>,
+    flushes: Vec<oneshot::Sender<()>>,
     answers: Answers,
 }
 
@@ -202,11 +200,9 @@ impl Driver {
     /// Handles the queued events, passes their proposals and reads to the replica in batches, and
     /// fires its timers. Then executes the effects. An error is fatal for the member.
     fn round(&mut self) -> Result<NextRound, Failure> {
-        let mut events = mem::take(&mut self.events);
-        let timelines = self.shared.inbox.take(&mut events);
-        // Read the next sequence number before handling the events, because a `Flush` event already
-        // proposes the commands that precede it.
-        let first_sequence = self.pending.next_sequence();
+        self.shared.inbox.take(&mut self.input);
+        let mut events = mem::take(&mut self.input.events);
+        let timelines = mem::take(&mut self.input.timelines);
 
         // Read the clock only after collecting the events. Leases are measured from `now`, so `now`
         // must not precede the arrival of any event.
@@ -215,23 +211,19 @@ impl Driver {
         for event in events.drain(..) {
             self.handle_event(now, event)?;
         }
-        self.events = events;
+        self.input.events = events;
 
         self.maybe_stop(now);
         if self.can_exit() {
             return Ok(NextRound::Never);
         }
 
-        // Propose before abandoning, because the replica identifies an abandoned command by the
-        // sequence number that the proposal assigns.
-        self.propose(now);
+        // Propose first. An abandonment and a flush refer to commands by their sequence numbers,
+        // which the proposal assigns.
+        self.propose(now, timelines.writes);
         self.abandon();
-
-        // Track the stages of this round's commands, under the sequence number of the last one.
-        let next_sequence = self.pending.next_sequence();
-        if first_sequence < next_sequence {
-            let last_sequence = next_sequence - 1;
-            self.timelines.writes.add(last_sequence, timelines.writes);
+        for waiter in self.flushes.drain(..) {
+            self.pending.add_flush(waiter);
         }
 
         self.read(now, timelines.reads);
@@ -248,16 +240,10 @@ impl Driver {
     /// Handles one event. An error is fatal for the member.
     fn handle_event(&mut self, now: Instant, event: Event) -> Result<(), Failure> {
         match event {
-            // Proposals and reads are only collected here, so that the round can batch them.
-            Event::Propose(command, proposer) => {
-                self.commands.push(command);
-                self.proposers.push(proposer);
-            }
+            // These requests are only collected here, and handled after the round's proposals.
             Event::Abandon(ticket) => self.abandoned.push(ticket),
-            Event::Flush(waiter) => self.on_flush(now, waiter),
-            Event::Read(waiter) => self.readers.push(Reader::Confirm(waiter)),
+            Event::Flush(waiter) => self.flushes.push(waiter),
             Event::ReadWithin(staleness, waiter) => self.on_read_within(now, staleness, waiter),
-            Event::Query(query) => self.readers.push(Reader::Query(query)),
             Event::StaleQuery(query) => self.pending.add_query(query, &mut self.answers),
             Event::ShortQuery(query) => self.pending.add_short_query(query, &mut self.answers),
             Event::Queried(queries) => {
@@ -318,7 +304,7 @@ impl Driver {
 
             // Requests with which the transport answers the RPCs of peers.
             PeerEvent::Members(waiter) => respond(waiter, self.members_view()),
-            PeerEvent::Read(waiter) => self.readers.push(Reader::Confirm(waiter)),
+            PeerEvent::Read(waiter) => self.input.readers.push(Reader::Confirm(waiter)),
             PeerEvent::Survey(waiter) => respond(waiter, self.as_survivor()),
             PeerEvent::Change(change, waiter) => self.on_change(now, &change, waiter),
 
@@ -333,19 +319,12 @@ impl Driver {
         }
     }
 
-    fn on_flush(&mut self, now: Instant, waiter: oneshot::Sender<()>) {
-        // Propose the earlier commands of this round now. The flush waits only for commands that
-        // already have sequence numbers.
-        self.propose(now);
-        self.pending.add_flush(waiter);
-    }
-
     /// Confirms a read at once if the state is fresh enough. Otherwise it needs a read index.
     fn on_read_within(&mut self, now: Instant, staleness: Duration, waiter: ReadWaiter) {
         if self.replica.is_fresh(now, staleness) {
             self.answers.add_read(waiter, Ok(()));
         } else {
-            self.readers.push(Reader::Confirm(waiter));
+            self.input.readers.push(Reader::Confirm(waiter));
         }
     }
 
@@ -443,22 +422,20 @@ impl Driver {
     }
 
     /// Proposes the commands of this round as one batch.
-    fn propose(&mut self, now: Instant) {
-        if self.commands.is_empty() {
-            return;
-        }
+    fn propose(&mut self, now: Instant, timeline: Option<Arc<Timeline>>) {
+        let Input { proposals, proposers, .. } = &mut self.input;
+        let Some(later_count) = (proposals.len() as u64).checked_sub(1) else { return };
 
-        match self.replica.enqueue(now, self.commands.drain(..)) {
-            Ok(first) => self.pending.add_proposers(first, self.proposers.drain(..)),
-            Err(error) => self.reject_proposals(error),
-        }
-    }
-
-    /// Fails all commands of this round with `error`.
-    fn reject_proposals(&mut self, error: EnqueueError) {
-        self.commands.clear();
-        for proposer in self.proposers.drain(..) {
-            self.answers.add_reply(proposer.waiter, Err(Error::Rejected(error)));
+        match self.replica.enqueue(now, proposals.drain(..)) {
+            Ok(first) => {
+                self.pending.add_proposers(first, proposers.drain(..));
+                self.timelines.writes.add(first + later_count, timeline);
+            }
+            Err(error) => {
+                for proposer in proposers.drain(..) {
+                    self.answers.add_reply(proposer.waiter, Err(Error::Rejected(error)));
+                }
+            }
         }
     }
 
@@ -474,17 +451,17 @@ impl Driver {
 
     /// Requests one read index for all reads of this round.
     fn read(&mut self, now: Instant, timeline: Option<Arc<Timeline>>) {
-        if self.readers.is_empty() {
+        if self.input.readers.is_empty() {
             return;
         }
 
         // Drop abandoned reads only if the limit on pending reads is reached, because finding them
         // visits every reader.
-        if !self.pending.has_capacity(self.readers.len()) {
+        if !self.pending.has_capacity(self.input.readers.len()) {
             self.pending.drop_abandoned_reads();
         }
-        if !self.pending.has_capacity(self.readers.len()) {
-            for reader in self.readers.drain(..) {
+        if !self.pending.has_capacity(self.input.readers.len()) {
+            for reader in self.input.readers.drain(..) {
                 reader.reject(Error::Rejected(EnqueueError::Overloaded), &mut self.answers);
             }
             return;
@@ -493,7 +470,7 @@ impl Driver {
         let ticket = self.replica.read(now);
         let ReadTicket(number) = ticket;
         self.timelines.reads.add(number, timeline);
-        self.pending.add_readers(ticket, mem::take(&mut self.readers));
+        self.pending.add_readers(ticket, mem::take(&mut self.input.readers));
     }
 
     /// Starts the jobs of a round, sends its messages, and answers its finished requests.
@@ -551,7 +528,7 @@ impl Driver {
         // Fail the commands that an installed snapshot may contain, because their outcome is
         // unknown. This step follows the replies, so that a command with a reply does not fail.
         if let Some(through) = unanswered {
-            self.pending.fail_unknown(through, &mut self.answers);
+            self.pending.on_unanswered(through, &mut self.answers);
         }
         self.finish_round(now, reads);
 
@@ -766,14 +743,16 @@ struct Turns {
     ended_at: std::time::Instant,
     /// The time of the last sample.
     sampled_at: std::time::Instant,
-    /// The thread's processor time at the last sample.
+    /// The thread of the last sample, and its processor time.
+    thread: ThreadId,
     cpu_time: Duration,
 }
 
 impl Turns {
     fn new() -> Self {
         let now = std::time::Instant::now();
-        Self { ended_at: now, sampled_at: now, cpu_time: thread_cpu_time() }
+        let thread = thread::current().id();
+        Self { ended_at: now, sampled_at: now, thread, cpu_time: thread_cpu_time() }
     }
 
     /// Records the processor time of a turn, with an error below [`CPU_SAMPLE_INTERVAL`].
@@ -782,6 +761,12 @@ impl Turns {
         let turn_duration = now - self.ended_at;
         self.ended_at = now;
         if now - self.sampled_at < CPU_SAMPLE_INTERVAL {
+            return;
+        }
+
+        // The processor times of two threads cannot be compared.
+        if self.thread != thread::current().id() {
+            *self = Self::new();
             return;
         }
 

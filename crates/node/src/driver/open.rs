@@ -20,13 +20,16 @@ use quorate_replica::{
 };
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{oneshot, watch};
+use tokio::task::JoinError;
 
 use super::directory::IdentityFile;
+use super::inbox::Input;
 use super::io::{Workers, pause_removal};
 use super::leadership::Leadership;
 use super::logging::PeerWarnings;
 use super::members::MembershipState;
 use super::pending::{PendingRequests, PendingTransfers};
+use super::relay::{Errands, Relay};
 use super::replies::{Answers, respond};
 use super::timeline::Timelines;
 use super::{Clock, Driver, Machine, STACK_BYTES, Shared, Turns, logging};
@@ -100,7 +103,7 @@ pub(crate) async fn start(
     thread::Builder::new()
         .name("quorate-driver".into())
         .stack_size(STACK_BYTES)
-        .spawn(move || run_thread(launch, waiter, &halt))
+        .spawn(move || run_thread(launch, waiter, halt))
         .map_err(io_error("cannot start a thread"))?;
 
     match started.await {
@@ -128,54 +131,52 @@ fn start_in_memory(
     // opening waits for them.
     let opened = OpenedReplica::open(&config, disk, machine, &shared.peers, &|_| None)?;
 
-    let mut driver = Driver::start(config, shared, opened, |local, _, shared| {
+    let mut driver = Driver::start(config, shared, opened, None, |local, _, shared| {
         Ok(Transport::in_memory(local, &network.switch, shared.peers.clone(), shared.inbox.clone()))
     })?;
     driver.workers.control_checkpoints(checkpoints, inbox);
     let local = driver.transport.local().clone();
 
     tokio::spawn(async move {
-        let reason = driver.spawn().await;
-        halt.send_replace(Some(reason));
+        let ended = tokio::spawn(driver.run()).await;
+        halt.send_replace(Some(stop_reason(ended)));
     });
     Ok(local)
 }
 
-/// Runs the driver thread, from the member's start to its stop.
-fn run_thread(launch: Launch, waiter: StartWaiter, halt: &watch::Sender<Option<Halted>>) {
+/// Opens the driver, reports the outcome to `waiter`, and runs the event loop.
+fn run_thread(launch: Launch, waiter: StartWaiter, halt: watch::Sender<Option<Halted>>) {
+    let (relay, errands) = match Relay::start() {
+        Ok(started) => started,
+        Err(error) => return respond(waiter, Err(io_error("cannot start a thread")(error))),
+    };
     let runtime = match new_runtime() {
         Ok(runtime) => runtime,
-        Err(error) => {
-            respond(waiter, Err(error));
-            return;
-        }
+        Err(error) => return respond(waiter, Err(error)),
     };
 
-    let reason = open_and_run(&runtime, launch, waiter);
-
-    // Release the peer port before reporting the stop, so that the caller can restart the member
-    // immediately. Do not wait for pending DNS lookups.
-    runtime.shutdown_background();
-    halt.send_replace(reason);
-}
-
-/// Opens the driver, reports the outcome to `waiter`, and runs the event loop. Returns the stop
-/// reason, or `None` if the member failed to start.
-fn open_and_run(runtime: &Runtime, launch: Launch, waiter: StartWaiter) -> Option<Halted> {
-    // Enter the runtime without running it yet. The opening can then spawn tasks, and can also call
-    // `block_on` to ask the peers about a damaged log. That call would panic inside a future.
-    let _entered = runtime.enter();
-
-    match Driver::on_disk(runtime, launch) {
+    match Driver::on_disk(&runtime, launch, errands) {
         Ok(driver) => {
             respond(waiter, Ok(driver.transport.local().clone()));
-            Some(runtime.block_on(driver.spawn()))
+
+            let task = runtime.spawn(driver.run());
+            relay.run(runtime, task, move |ended| _ = halt.send_replace(Some(stop_reason(ended))));
         }
         Err(error) => {
             respond(waiter, Err(error));
-            None
+            runtime.shutdown_background();
         }
     }
+}
+
+/// Returns the reason why the task of a driver has ended.
+fn stop_reason(ended: Result<Halted, JoinError>) -> Halted {
+    ended.unwrap_or_else(|error| {
+        let payload = error.try_into_panic().ok();
+        let message = payload.as_deref().and_then(panic_message);
+        let message = message.unwrap_or("there is no message");
+        Halted::Failed(format!("the state machine or the library panicked: {message}").into())
+    })
 }
 
 fn new_runtime() -> Result<Runtime, StartError> {
@@ -188,23 +189,12 @@ fn io_error(what: &'static str) -> impl FnOnce(io::Error) -> StartError {
 }
 
 impl Driver {
-    /// Runs the event loop, and returns the stop reason. The loop runs as a task, because a task is
-    /// cheaper to wake than the future of `block_on`.
-    async fn spawn(self) -> Halted {
-        match tokio::spawn(self.run()).await {
-            Ok(reason) => reason,
-            Err(error) => {
-                let payload = error.try_into_panic().ok();
-                let message = payload.as_deref().and_then(panic_message);
-                let message = message.unwrap_or("there is no message");
-                let text = format!("the state machine or the library panicked: {message}");
-                Halted::Failed(text.into())
-            }
-        }
-    }
-
     /// Opens the data directory and starts serving the peers.
-    fn on_disk(runtime: &Runtime, launch: Launch) -> Result<Self, StartError> {
+    fn on_disk(runtime: &Runtime, launch: Launch, errands: Errands) -> Result<Self, StartError> {
+        // Enter the runtime without running it yet. The opening can then spawn tasks, and can also
+        // call `block_on` to ask the peers about a damaged log. That call would panic in a future.
+        let _entered = runtime.enter();
+
         let Launch { config, machine, shared, on_damage } = launch;
         let data_dir = config.data_dir.clone();
         let check_interval = config.settings.timing.election_timeout;
@@ -219,9 +209,10 @@ impl Driver {
         let decide = |damage| runtime.block_on(on_damage(config.clone(), damage));
         let opened = OpenedReplica::open(&config, disk, machine, &shared.peers, &decide)?;
 
-        let driver = Self::start(config, shared, opened, |local, listeners, shared| {
-            Transport::start(local, listeners, shared.peers.clone(), shared.inbox.clone())
-        })?;
+        let driver =
+            Self::start(config, shared, opened, Some(errands), |local, listeners, shared| {
+                Transport::start(local, listeners, shared.peers.clone(), shared.inbox.clone())
+            })?;
 
         // Start watching the identity file. In a new directory, opening the log has only just
         // created that file.
@@ -235,6 +226,7 @@ impl Driver {
         mut config: NodeConfig,
         shared: Shared,
         opened: OpenedReplica,
+        errands: Option<Errands>,
         serve_peers: impl FnOnce(LocalIdentity, Listeners, &Shared) -> io::Result<Transport>,
     ) -> Result<Self, StartError> {
         // Close the unneeded listeners of a single member. Only the log shows whether the member is
@@ -253,7 +245,7 @@ impl Driver {
         let local = opened.local_identity(&config);
         let transport = serve_peers(local, config.peer_listeners(), &shared)
             .map_err(io_error("cannot serve the peer URL"))?;
-        let workers = Workers::start(&shared.inbox, &shared.metrics, transport.is_in_memory())
+        let workers = Workers::start(&shared.inbox, &shared.metrics, errands)
             .map_err(io_error("cannot start a thread"))?;
         let mut driver = Self::new(config, shared, opened, transport, workers);
 
@@ -300,11 +292,9 @@ impl Driver {
             is_stopping: false,
             reason: Halted::Requested,
             disk,
-            events: Vec::new(),
-            commands: Vec::new(),
-            proposers: Vec::new(),
+            input: Input::default(),
             abandoned: Vec::new(),
-            readers: Vec::new(),
+            flushes: Vec::new(),
             answers: Answers::default(),
         }
     }

@@ -8,7 +8,7 @@ use quorate_replica::EnqueueError;
 use tokio::sync::oneshot;
 
 use super::inbox::ProposalTicket;
-use super::replies::{Answers, Query, Reader, ReplyWaiter, respond};
+use super::replies::{Answers, Query, Reader, Replied, ReplyWaiter, respond};
 use super::{AnyReply, Machine};
 use crate::error::{Error, LeadershipTransferError, TransferError};
 
@@ -19,6 +19,8 @@ const READS_MAX: usize = 64 * 1024;
 pub(crate) struct Proposer {
     pub(super) ticket: ProposalTicket,
     pub(super) waiter: ReplyWaiter,
+    /// True if the command is in a shared session, so that the replica can retry it.
+    pub(super) is_shared: bool,
 }
 
 /// A proposer whose command the replica has accepted.
@@ -44,7 +46,9 @@ struct PendingFlush {
 pub(super) struct PendingRequests {
     /// The unanswered proposals. Their tickets and their sequence numbers both ascend.
     proposals: VecDeque<PendingProposal>,
-    /// The sequence number of the next command.
+    /// The older proposals that the replica retries, in the same order.
+    retried: VecDeque<PendingProposal>,
+    /// The sequence number after that of the last command.
     next_sequence: u64,
     /// The waiting readers, in the order of their tickets.
     read_batches: VecDeque<ReadBatch>,
@@ -61,6 +65,7 @@ impl PendingRequests {
     pub(super) fn new() -> Self {
         Self {
             proposals: VecDeque::new(),
+            retried: VecDeque::new(),
             next_sequence: 1,
             read_batches: VecDeque::new(),
             queries: Vec::new(),
@@ -70,19 +75,14 @@ impl PendingRequests {
         }
     }
 
-    /// Returns the sequence number of the next command.
-    pub(super) const fn next_sequence(&self) -> u64 {
-        self.next_sequence
-    }
-
     /// Registers the proposers of consecutive commands, starting at sequence `first`.
     pub(super) fn add_proposers(
         &mut self,
         first: u64,
         proposers: impl ExactSizeIterator<Item = Proposer>,
     ) {
-        assert_eq!(first, self.next_sequence, "sequences are handed out in order");
-        self.next_sequence += proposers.len() as u64;
+        assert!(self.next_sequence <= first, "sequences are handed out in order");
+        self.next_sequence = first + proposers.len() as u64;
 
         for (sequence, proposer) in (first..).zip(proposers) {
             self.proposals.push_back(PendingProposal { sequence, proposer });
@@ -92,37 +92,49 @@ impl PendingRequests {
     /// Returns the sequence number of the command with this ticket, unless it is answered. If its
     /// caller has stopped waiting, also removes the proposal.
     pub(super) fn abandon(&mut self, ticket: ProposalTicket) -> Option<u64> {
-        let position = self
-            .proposals
-            .binary_search_by_key(&ticket, |proposal| proposal.proposer.ticket)
-            .ok()?;
-        let proposal = &self.proposals[position];
+        let is_retried = self.retried.back().is_some_and(|last| ticket <= last.proposer.ticket);
+        let proposals = if is_retried { &mut self.retried } else { &mut self.proposals };
+
+        let position =
+            proposals.binary_search_by_key(&ticket, |proposal| proposal.proposer.ticket).ok()?;
+        let proposal = &proposals[position];
         let sequence = proposal.sequence;
 
         // Remove the proposal only if its reply channel is closed. A caller whose channel is open
         // has cancelled the command, but still wants the reply if the command is applied anyway.
         if proposal.proposer.waiter.is_closed() {
-            self.proposals.remove(position);
+            proposals.remove(position);
         }
         Some(sequence)
     }
 
     /// Answers the proposer of an applied command, unless the proposer has stopped waiting.
     pub(super) fn reply(&mut self, sequence: u64, reply: AnyReply, answers: &mut Answers) {
-        // Fail all earlier commands that still wait. Commands are applied in order, so an earlier
-        // command without a reply was cancelled, and will never get one.
-        self.fail_unknown(sequence - 1, answers);
+        if let Ok(position) = self.retried.binary_search_by_key(&sequence, |each| each.sequence) {
+            let proposal = self.retried.remove(position).expect("it was just found");
+            return answers
+                .add_reply(proposal.proposer.waiter, Ok(Replied { reply, is_retry: true }));
+        }
+
+        // Commands are applied in order. An earlier command that still waits was cancelled, or a
+        // snapshot has covered it.
+        self.on_unanswered(sequence - 1, answers);
 
         if let Some(proposal) = self.proposals.pop_front_if(|oldest| oldest.sequence == sequence) {
-            answers.add_reply(proposal.proposer.waiter, Ok(reply));
+            answers.add_reply(proposal.proposer.waiter, Ok(Replied { reply, is_retry: false }));
         }
     }
 
-    /// Fails the unanswered commands up to `through` with [`Error::Unknown`].
-    pub(super) fn fail_unknown(&mut self, through: u64, answers: &mut Answers) {
+    /// Fails the unanswered commands up to `through` with [`Error::Unknown`], except for those that
+    /// the replica retries.
+    pub(super) fn on_unanswered(&mut self, through: u64, answers: &mut Answers) {
         while let Some(proposal) = self.proposals.pop_front_if(|oldest| oldest.sequence <= through)
         {
-            answers.add_reply(proposal.proposer.waiter, Err(Error::Unknown));
+            if proposal.proposer.is_shared {
+                self.retried.push_back(proposal);
+            } else {
+                answers.add_reply(proposal.proposer.waiter, Err(Error::Unknown));
+            }
         }
     }
 
@@ -212,7 +224,7 @@ impl PendingRequests {
 
     /// Fails all proposals and reads with [`Error::Stopped`].
     pub(super) fn reject_all(self, answers: &mut Answers) {
-        for proposal in self.proposals {
+        for proposal in self.retried.into_iter().chain(self.proposals) {
             answers.add_reply(proposal.proposer.waiter, Err(Error::Stopped));
         }
 

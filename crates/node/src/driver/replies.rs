@@ -9,7 +9,14 @@ use super::{AnyReply, Machine};
 use crate::error::Error;
 
 /// A caller that waits for the reply to a command.
-pub(crate) type ReplyWaiter = oneshot::Sender<Result<AnyReply, Error>>;
+pub(crate) type ReplyWaiter = oneshot::Sender<Result<Replied, Error>>;
+
+/// The reply to a command.
+pub(crate) struct Replied<R = AnyReply> {
+    pub(crate) reply: R,
+    /// True if the replica has proposed the command again, because a snapshot covered it.
+    pub(crate) is_retry: bool,
+}
 
 /// A caller that waits for a read to be confirmed.
 pub(crate) type ReadWaiter = oneshot::Sender<Result<(), Error>>;
@@ -28,13 +35,13 @@ struct Answer<T> {
 /// A batch of results with their reply channels.
 #[derive(Default)]
 pub(crate) struct Answers {
-    replies: Vec<Answer<AnyReply>>,
+    replies: Vec<Answer<Replied>>,
     reads: Vec<Answer<()>>,
     queries: Vec<Box<dyn Finished>>,
 }
 
 impl Answers {
-    pub(super) fn add_reply(&mut self, waiter: ReplyWaiter, result: Result<AnyReply, Error>) {
+    pub(super) fn add_reply(&mut self, waiter: ReplyWaiter, result: Result<Replied, Error>) {
         self.replies.push(Answer { waiter, result });
     }
 

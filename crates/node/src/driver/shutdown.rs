@@ -14,7 +14,10 @@ impl Driver {
     /// Fails all pending requests and, after a clean stop, closes the log. Returns the final stop
     /// reason.
     pub(super) fn halt(mut self, mut reason: Halted) -> Halted {
-        for event in self.shared.inbox.close() {
+        let late = self.shared.inbox.close();
+        self.input.proposers.extend(late.proposers);
+        self.input.readers.extend(late.readers);
+        for event in late.events {
             self.on_late_event(event, &mut reason);
         }
 
@@ -26,10 +29,10 @@ impl Driver {
 
         // Fail the requests that the replica has accepted, and then those that never reached it.
         self.pending.reject_all(&mut self.answers);
-        for proposer in self.proposers {
+        for proposer in self.input.proposers {
             self.answers.add_reply(proposer.waiter, Err(Error::Stopped));
         }
-        for reader in self.readers {
+        for reader in self.input.readers {
             reader.reject(Error::Stopped, &mut self.answers);
         }
         self.answers.complete();
@@ -62,12 +65,11 @@ impl Driver {
     /// failure.
     fn on_late_event(&mut self, event: Event, reason: &mut Halted) {
         match event {
-            Event::Propose(_, proposer) => self.proposers.push(proposer),
-            Event::Read(waiter) | Event::ReadWithin(_, waiter) => {
-                self.readers.push(Reader::Confirm(waiter));
+            Event::ReadWithin(_, waiter) => {
+                self.input.readers.push(Reader::Confirm(waiter));
             }
-            Event::Query(query) | Event::StaleQuery(query) | Event::ShortQuery(query) => {
-                self.readers.push(Reader::Query(query));
+            Event::StaleQuery(query) | Event::ShortQuery(query) => {
+                self.input.readers.push(Reader::Query(query));
             }
 
             // Report a failed sync instead of the failure that stopped the driver, because the

@@ -4,7 +4,6 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_raft::Index;
 use quorate_replica::sessions::{ClientId, RequestHeader, SessionError};
 use quorate_replica::typed::{Reply, StateMachine, Typed};
@@ -13,6 +12,7 @@ use tokio::time::sleep;
 
 use super::sessions::SessionPool;
 use super::typed::Node;
+use crate::driver::replies::Replied;
 use crate::error::Error;
 use crate::settings::BATCH_COMMANDS_MAX;
 
@@ -122,7 +122,16 @@ impl<M: StateMachine> Client<M> {
         &self,
         query: impl FnOnce(&M) -> T + Clone + Send + 'static,
     ) -> Result<T, Error> {
-        self.repeat(move |node| async move { node.read(query).await }).await
+        // The first attempt borrows the member. All callers would contend for the counters of its
+        // clones.
+        if let Some(node) = self.target.member() {
+            match node.read(query.clone()).await {
+                Err(Error::Rejected(_)) => {}
+                result => return result,
+            }
+        }
+
+        Box::pin(self.repeat(move |node| async move { node.read(query).await })).await
     }
 
     /// Waits until `query` returns a value, and returns that value.
@@ -178,8 +187,39 @@ impl<M: StateMachine> Client<M> {
         command: M::Command,
         release: Release,
     ) -> Result<Reply<M::Reply>, Error> {
-        let mut replies = self.propose_all(key, vec![command], release).await?;
+        if let Some(node) = self.target.member().filter(|_| key.is_none()) {
+            return self.propose_shared(node, command, release).await;
+        }
+
+        // The box keeps the future of the usual call small.
+        let mut replies = Box::pin(self.propose_all(key, vec![command], release)).await?;
         Ok(replies.pop().expect("each command has a reply"))
+    }
+
+    /// Applies a command in a session that the member's calls share. The member retries it if its
+    /// outcome is unknown, so this call only repeats what was certainly not applied.
+    async fn propose_shared(
+        &self,
+        node: &Node<M>,
+        command: M::Command,
+        release: Release,
+    ) -> Result<Reply<M::Reply>, Error> {
+        let needed = Version { release, machine: M::version_of(&command) };
+        let version = self.cluster_version(needed).await?;
+        let _turn = self.sessions.wait_for_turn(1).await;
+        let mut backoff = Backoff::default();
+
+        loop {
+            let body = Typed::<M>::encode(&command, version.release).map_err(Error::Encoding)?;
+
+            // The outer result comes from the member, and the inner one from the session.
+            match node.raw.propose_shared(body).await {
+                Ok(Replied { reply: Err(SessionError::Expired { .. }), is_retry: false })
+                | Err(Error::Rejected(EnqueueError::Overloaded)) => backoff.wait().await,
+                Ok(Replied { reply, .. }) => return reply_of(reply),
+                Err(error) => return Err(error),
+            }
+        }
     }
 
     /// Applies commands in order, in a cluster that has at least `release`. Only a single command
@@ -210,12 +250,12 @@ impl<M: StateMachine> Client<M> {
     /// Returns the version whose format the commands must have. Fails if it is below `needed`.
     async fn cluster_version(&self, needed: Version) -> Result<Version, Error> {
         // A lower version may be outdated, for example while the member replays its log.
-        let known = self.target.node().status().cluster_version;
+        let known = self.target.cluster_version();
         if known.covers(needed.highest(Version::CURRENT)) {
             return Ok(known);
         }
 
-        self.repeat(move |node| async move { node.checked_version(needed).await }).await
+        Box::pin(self.repeat(move |node| async move { node.checked_version(needed).await })).await
     }
 
     /// Proposes commands until their outcome is final. Their headers let the state machine detect
@@ -223,15 +263,15 @@ impl<M: StateMachine> Client<M> {
     async fn send(
         &self,
         mut first: RequestHeader,
-        bodies: &[Bytes],
+        bodies: &[Vec<u8>],
     ) -> Result<Vec<Reply<M::Reply>>, Error> {
         let mut may_be_applied = false;
         let mut target = self.target.clone();
-        let mut backoff = BACKOFF_MIN;
+        let mut backoff = Backoff::default();
 
         loop {
             let wrap =
-                |(sequence, body): (_, &Bytes)| RequestHeader { sequence, ..first }.encode(body);
+                |(sequence, body): (_, &Vec<u8>)| RequestHeader { sequence, ..first }.encode(body);
             let requests = (first.sequence..).zip(bodies).map(wrap).collect();
             let propose = |node: Node<M>| async move { node.raw.propose_all(requests).await };
 
@@ -241,7 +281,7 @@ impl<M: StateMachine> Client<M> {
                     // The session may have been evicted, but no command of this call was applied.
                     // It is therefore safe to retry as a new call, sent since the index `at`.
                     Err(SessionError::Expired { at }) if !may_be_applied => first.since = Some(at),
-                    Ok(_) | Err(_) => return replies_of(outcomes),
+                    Ok(_) | Err(_) => return outcomes.into_iter().map(reply_of).collect(),
                 },
 
                 // A retry is safe, because the session applies each command at most once.
@@ -253,20 +293,31 @@ impl<M: StateMachine> Client<M> {
                 Err(error) => return Err(error),
             }
 
-            sleep(backoff).await;
-            backoff = BACKOFF_MAX.min(2 * backoff);
+            backoff.wait().await;
         }
     }
 }
 
-/// Returns the replies of a call, if all its commands were applied.
-fn replies_of<R>(outcomes: Vec<Result<Reply<R>, SessionError>>) -> Result<Vec<Reply<R>>, Error> {
-    let reply_of = |outcome| match outcome {
+/// The growing pause between the attempts of a call.
+#[derive(Default)]
+struct Backoff {
+    last: Duration,
+}
+
+impl Backoff {
+    async fn wait(&mut self) {
+        self.last = (2 * self.last).clamp(BACKOFF_MIN, BACKOFF_MAX);
+        Box::pin(sleep(self.last)).await;
+    }
+}
+
+/// Returns the reply of a command, if it is known to be applied.
+fn reply_of<R>(outcome: Result<Reply<R>, SessionError>) -> Result<Reply<R>, Error> {
+    match outcome {
         Ok(reply) => Ok(reply),
         Err(SessionError::ReplyTooLarge { .. }) => Ok(Reply::Lost),
         Err(_) => Err(Error::Unknown),
-    };
-    outcomes.into_iter().map(reply_of).collect()
+    }
 }
 
 fn value_of<R>(reply: Reply<R>) -> Result<R, Error> {
@@ -306,6 +357,20 @@ pub(crate) enum Target<M: StateMachine> {
 }
 
 impl<M: StateMachine> Target<M> {
+    /// Returns the member, if it is the same for all attempts.
+    const fn member(&self) -> Option<&Node<M>> {
+        match self {
+            Self::Member(node) => Some(node),
+            #[cfg(feature = "testing")]
+            Self::TestCluster(_) => None,
+        }
+    }
+
+    fn cluster_version(&self) -> Version {
+        let version_at = |node: &Node<M>| node.raw.cluster_version();
+        self.member().map_or_else(|| version_at(&self.node()), version_at)
+    }
+
     /// Returns the member for the next attempt.
     fn node(&self) -> Node<M> {
         match self {

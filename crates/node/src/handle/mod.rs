@@ -40,9 +40,9 @@ use crate::NodeBuilder;
 use crate::config::NodeConfig;
 use crate::driver::inbox::{Event, Inbox};
 use crate::driver::outbox::Outbox;
-use crate::driver::replies::{Query, new_query};
+use crate::driver::replies::{Query, Reader, Replied, new_query};
 use crate::driver::timeline::Stages;
-use crate::driver::{self, AnyReply, Machine};
+use crate::driver::{self, Machine};
 use crate::error::{Error, Halted, LeadershipTransferError, StartError};
 use crate::ids::member_number;
 use crate::membership::MemberMetadata;
@@ -142,7 +142,7 @@ impl Inner {
 
         let shared = driver::Shared {
             inbox: inbox.clone(),
-            outbox: Outbox::start(),
+            outbox: Outbox::start(inbox.clone()),
             status: status.clone(),
             metrics: metrics.clone(),
             peers: peers.clone(),
@@ -197,12 +197,26 @@ where
     /// outcome is unknown.
     pub async fn propose(&self, command: impl Into<Bytes>) -> Result<M::Reply, Error> {
         let command = check_size(command.into())?;
+        self.submit(command.into()).await.map(downcast)
+    }
+
+    /// Like [`Self::propose`], but in a session that this member's calls share.
+    pub(crate) async fn propose_shared(
+        &self,
+        command: Vec<u8>,
+    ) -> Result<Replied<M::Reply>, Error> {
+        check_length(command.len())?;
+
+        let replied = self.submit(quorate_replica::Proposal::InSharedSession(command)).await?;
+        Ok(Replied { is_retry: replied.is_retry, reply: downcast(replied) })
+    }
+
+    async fn submit(&self, command: quorate_replica::Proposal) -> Result<Replied, Error> {
         let attempt = Attempt::new(&self.inner.metrics.proposals_failed);
 
         let (waiter, reply) = oneshot::channel();
         let ticket = self.inner.inbox.propose(command, waiter);
-        let proposal = Proposal::new(&self.inner.inbox, ticket, reply);
-        attempt.end(proposal.await).map(downcast)
+        attempt.end(Proposal::new(&self.inner.inbox, ticket, reply).await)
     }
 
     /// Like [`Self::propose`], for commands that are applied in their order. A rejection applies to
@@ -234,7 +248,8 @@ where
 
         // The stopwatch calls `report` when it is dropped, so it lives until this call ends.
         let (waiter, reply) = oneshot::channel();
-        let (ticket, _stopwatch) = self.inner.inbox.propose_timed(command, waiter, report).unzip();
+        let (ticket, _stopwatch) =
+            self.inner.inbox.propose_timed(command.into(), waiter, report).unzip();
         let mut proposal = Proposal::new(&self.inner.inbox, ticket, reply);
 
         // The reply is polled first, because an answered command need not be abandoned.
@@ -252,7 +267,7 @@ where
     /// command that any member answered before this call. Reads write nothing to the log, and
     /// concurrent reads share one round of messages.
     ///
-    /// `query` runs between commands, on the apply thread. A panic in it propagates to the caller.
+    /// `query` runs between commands. A panic in it propagates to the caller.
     ///
     /// The call waits while there is no leader, so wrap it in a timeout.
     ///
@@ -263,7 +278,7 @@ where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
     {
-        self.query(query, Event::Query).await
+        self.query(query, |inbox, query| inbox.read(Reader::Query(query))).await
     }
 
     /// Runs a short query on the driver thread, without any message. After a restart, the state may
@@ -276,7 +291,7 @@ where
         T: Send + 'static,
         F: FnOnce(&M) -> T + Send + 'static,
     {
-        self.query(query, Event::ShortQuery).await
+        self.query(query, |inbox, query| inbox.push(Event::ShortQuery(query))).await
     }
 
     /// Like [`Self::read`], but the state may be stale. It is never older than any state that this
@@ -286,7 +301,7 @@ where
         query: impl FnOnce(&M) -> T + Send + 'static,
     ) -> Result<T, Error> {
         self.catch_up_once().await?;
-        self.query(query, Event::StaleQuery).await
+        self.query(query, |inbox, query| inbox.push(Event::StaleQuery(query))).await
     }
 
     /// Waits for one read index after each start. The member does not know how far it had applied
@@ -302,7 +317,8 @@ where
     /// Requests the read index that [`Self::catch_up_once`] needs. Without this call, the first
     /// stale read might come only after the member has lost its leader.
     pub(crate) fn begin_catching_up(&self) {
-        drop(self.inner.inbox.ask(Event::Read));
+        let (waiter, _) = oneshot::channel();
+        self.inner.inbox.read(Reader::Confirm(waiter));
     }
 
     /// Returns a channel that changes with each later applied entry. It closes when the node stops.
@@ -319,15 +335,15 @@ where
         self.stopped().await
     }
 
-    /// Runs `query` between two commands. `event` determines on which thread the query runs, and
+    /// Runs `query` between two commands. `submit` determines on which thread the query runs, and
     /// whether the state may be stale.
     async fn query<T: Send + 'static>(
         &self,
         query: impl FnOnce(&M) -> T + Send + 'static,
-        event: fn(Box<dyn Query>) -> Event,
+        submit: impl FnOnce(&Inbox, Box<dyn Query>),
     ) -> Result<T, Error> {
         let (query, outcome) = new_query(|machine: &Machine| query(machine.downcast()));
-        self.inner.inbox.push(event(query));
+        submit(&self.inner.inbox, query);
 
         match outcome.await {
             Ok(Ok(result)) => result,
@@ -369,13 +385,9 @@ where
         let attempt = Attempt::new(&self.inner.metrics.reads_failed);
 
         let (waiter, confirmed) = oneshot::channel();
-        let event = match staleness {
-            Some(staleness) => Event::ReadWithin(staleness, waiter),
-            None => Event::Read(waiter),
-        };
 
         // The stopwatch calls the closure when it is dropped, so it lives until this call ends.
-        let _stopwatch = self.inner.inbox.read_timed(event, |stages| {
+        let _stopwatch = self.inner.inbox.read_timed(staleness, waiter, |stages| {
             if READ_SLOW < stages.leader {
                 self.inner.metrics.reads_slow.increment();
             }
@@ -704,6 +716,11 @@ where
         self.inner.status.read()
     }
 
+    /// Returns one field of [`Self::status`], without reading those that each round changes.
+    pub(crate) fn cluster_version(&self) -> Version {
+        self.inner.status.cluster_version()
+    }
+
     /// Returns the cause if the last attempt at a snapshot has failed.
     #[must_use]
     pub fn snapshot_error(&self) -> Option<String> {
@@ -915,16 +932,17 @@ where
 }
 
 /// Returns a reply with the type that its state machine has given it.
-fn downcast<R: 'static>(reply: AnyReply) -> R {
-    *reply.downcast().expect("a handle has the type of its state machine")
+fn downcast<R: 'static>(replied: Replied) -> R {
+    *replied.reply.downcast().expect("a handle has the type of its state machine")
 }
 
 /// Returns the command, or fails if it has more than [`COMMAND_BYTES_MAX`] bytes.
 fn check_size(command: Bytes) -> Result<Bytes, Error> {
-    if command.len() > COMMAND_BYTES_MAX {
-        return Err(Error::TooLarge { bytes: command.len() });
-    }
-    Ok(command)
+    check_length(command.len()).map(|()| command)
+}
+
+fn check_length(bytes: usize) -> Result<(), Error> {
+    if COMMAND_BYTES_MAX < bytes { Err(Error::TooLarge { bytes }) } else { Ok(()) }
 }
 
 /// Returns the ids without their data directory ids.

@@ -6,8 +6,8 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use tokio::sync::oneshot;
 
-use crate::driver::AnyReply;
 use crate::driver::inbox::{Event, Inbox, ProposalTicket};
+use crate::driver::replies::Replied;
 use crate::error::Error;
 
 /// The future of a proposal's reply. Dropping it before the reply abandons the proposal.
@@ -15,14 +15,14 @@ pub(super) struct Proposal<'a> {
     inbox: &'a Inbox,
     /// The ticket, or `None` once the driver no longer holds the proposal.
     ticket: Option<ProposalTicket>,
-    reply: oneshot::Receiver<Result<AnyReply, Error>>,
+    reply: oneshot::Receiver<Result<Replied, Error>>,
 }
 
 impl<'a> Proposal<'a> {
     pub(super) const fn new(
         inbox: &'a Inbox,
         ticket: Option<ProposalTicket>,
-        reply: oneshot::Receiver<Result<AnyReply, Error>>,
+        reply: oneshot::Receiver<Result<Replied, Error>>,
     ) -> Self {
         Self { inbox, ticket, reply }
     }
@@ -36,7 +36,7 @@ impl<'a> Proposal<'a> {
 }
 
 impl Future for Proposal<'_> {
-    type Output = Result<AnyReply, Error>;
+    type Output = Result<Replied, Error>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let reply = ready!(Pin::new(&mut self.reply).poll(context));
@@ -65,14 +65,15 @@ impl<'a> Proposals<'a> {
     pub(super) fn send(inbox: &'a Inbox, commands: Vec<Bytes>) -> Result<Self, Error> {
         let (waiters, replies): (Vec<_>, Vec<_>) =
             commands.iter().map(|_| oneshot::channel()).unzip();
-        let tickets = inbox.propose_all(commands.into_iter().zip(waiters).collect());
+        let tickets =
+            inbox.propose_all(commands.into_iter().map(Into::into).zip(waiters).collect());
 
         let sent = tickets.ok_or(Error::Stopped)?.into_iter().zip(replies);
         Ok(Self(sent.map(|(ticket, reply)| Proposal::new(inbox, Some(ticket), reply)).collect()))
     }
 
     /// Returns all replies, or the first error.
-    pub(super) async fn replies(mut self) -> Result<Vec<AnyReply>, Error> {
+    pub(super) async fn replies(mut self) -> Result<Vec<Replied>, Error> {
         let mut replies = Vec::with_capacity(self.0.len());
         for proposal in &mut self.0 {
             replies.push(proposal.await?);

@@ -1,7 +1,8 @@
 //! The sessions with which the calls of a member are applied exactly once (thesis 6.3).
 //!
-//! Each call borrows a session, so a session has at most one call in flight. That call acknowledges
-//! all earlier commands of its session, even if their callers have stopped waiting.
+//! A single command needs only a turn, because the replica puts it into a shared session. A call
+//! that retries by itself borrows a session, so such a session has at most one call in flight. That
+//! call acknowledges all earlier commands of its session, even if their callers have left.
 
 use parking_lot::Mutex;
 use quorate_raft::Index;
@@ -41,9 +42,14 @@ impl Default for SessionPool {
 }
 
 impl SessionPool {
+    /// Waits until this number of further commands may be in flight.
+    pub(super) async fn wait_for_turn(&self, commands: u32) -> SemaphorePermit<'_> {
+        self.commands.acquire_many(commands).await.expect("it is never closed")
+    }
+
     /// Takes a session for a call with this number of commands. Creates one if none is idle.
     pub(super) async fn take(&self, commands: u32) -> Session<'_> {
-        let commands = self.commands.acquire_many(commands).await.expect("it is never closed");
+        let commands = self.wait_for_turn(commands).await;
 
         let idle = self.idle.lock().pop();
         let idle = idle.unwrap_or_else(|| IdleSession {

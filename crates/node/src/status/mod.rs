@@ -235,6 +235,10 @@ impl SharedStatus {
         *self.upgrade.lock() = upgrade;
     }
 
+    pub(crate) fn cluster_version(&self) -> Version {
+        Version::from_number(self.cluster_version.load(Ordering::Relaxed))
+    }
+
     pub(crate) fn upgrade(&self) -> Upgrade {
         self.upgrade.lock().clone()
     }
@@ -289,7 +293,7 @@ impl SharedStatus {
             rejects_writes: self.rejects_writes.load(Ordering::Relaxed),
             snapshot_failed: self.snapshot_failed.load(Ordering::Acquire),
             has_replaced_files: self.has_replaced_files.load(Ordering::Relaxed),
-            cluster_version: Version::from_number(self.cluster_version.load(Ordering::Relaxed)),
+            cluster_version: self.cluster_version(),
         }
     }
 }

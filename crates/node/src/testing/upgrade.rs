@@ -134,7 +134,7 @@ struct Encoded {
 impl Encoded {
     fn of<M: StateMachine>(position: usize, command: &M::Command) -> Self {
         match Typed::<M>::encode(command, Release::CURRENT) {
-            Ok(bytes) => Self { position, bytes },
+            Ok(bytes) => Self { position, bytes: bytes.into() },
             Err(reason) => panic!("{}", Error::Encoding(reason)),
         }
     }

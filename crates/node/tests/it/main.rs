@@ -10,6 +10,7 @@ mod mistakes;
 mod node;
 mod on_disk;
 mod positions;
+mod retries;
 mod status;
 mod typed;
 mod upgrade;

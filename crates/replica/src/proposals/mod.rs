@@ -4,6 +4,7 @@ pub(crate) mod admission;
 pub(crate) mod dedup;
 pub(crate) mod own;
 pub(crate) mod progress;
+mod shared;
 pub(crate) mod slow_disk;
 
 use std::time::Duration;
@@ -16,10 +17,12 @@ use crate::context::{Context, Outbox};
 use crate::error::EnqueueError;
 use crate::message::{Body, Proposals, RejectReason};
 use crate::proposals::admission::Admission;
-use crate::proposals::dedup::{BatchOrder, ForwardDedup};
+use crate::proposals::dedup::{BatchOrder, ForwardDedup, ProposalOutcome};
 use crate::proposals::own::{Batch, OwnProposals};
 use crate::proposals::progress::{Positions, RequestProgress};
+use crate::proposals::shared::SharedSessions;
 use crate::retry::Retry;
+use crate::sessions::RequestHeader;
 
 /// The incarnation and the sequence number of an entry that is not a client's proposal.
 pub(crate) const NO_INCARNATION: u64 = 0;
@@ -32,6 +35,23 @@ const GAP_RESENDS_PER_TIMEOUT: u32 = 8;
 /// into the send queue for a peer. Further proposals accumulate in larger batches.
 const FORWARDED_MAX: usize = 8;
 
+/// A command that a client of this member proposes.
+#[derive(Clone, Debug)]
+pub enum Proposal {
+    /// The command enters the log as it is, and is applied at most once.
+    Plain(Bytes),
+    /// The command gets the header of a session that this member's clients share. It receives its
+    /// reply even if a snapshot covers it. The state machine must be wrapped in
+    /// [`Sessions`](crate::sessions::Sessions).
+    InSharedSession(Vec<u8>),
+}
+
+impl From<Bytes> for Proposal {
+    fn from(command: Bytes) -> Self {
+        Self::Plain(command)
+    }
+}
+
 /// Holds this member's proposals. On a leader, it also decides whether to accept the proposals that
 /// followers forward.
 #[derive(Debug)]
@@ -39,6 +59,7 @@ pub(crate) struct Proposer {
     pub(crate) own: OwnProposals,
     pub(crate) positions: Positions,
     pub(crate) admission: Admission,
+    sessions: SharedSessions,
     dedup: ForwardDedup,
     /// The timer for resending forwarded batches, keyed by the oldest sequence number in flight.
     resend: Retry<u64>,
@@ -49,6 +70,7 @@ pub(crate) struct Proposer {
 impl Proposer {
     pub(crate) fn new(own: OwnProposals, admission: Admission, election_timeout: Duration) -> Self {
         Self {
+            sessions: SharedSessions::new(own.incarnation(), own.limits().session_commands_max),
             own,
             positions: Positions::default(),
             admission,
@@ -67,10 +89,47 @@ impl Proposer {
     pub(crate) fn enqueue(
         &mut self,
         context: &Context<'_>,
-        commands: impl IntoIterator<Item = Bytes>,
+        proposals: impl Iterator<Item = Proposal>,
     ) -> Result<u64, EnqueueError> {
         self.admission.admit_own(context, &self.own)?;
-        Ok(self.own.add(commands))
+
+        let first = self.own.next_sequence();
+        let finished = self.sessions.finished(&self.own);
+        let since = context.machine.applied.index;
+        let mut buffer = [0; RequestHeader::BYTES_MAX];
+
+        for (sequence, proposal) in (first..).zip(proposals) {
+            match proposal {
+                Proposal::Plain(command) => self.own.push([&[], &command]),
+                Proposal::InSharedSession(command) => {
+                    let header = self.sessions.next_header(sequence, finished, since);
+                    self.own.push([header.encode_in(&mut buffer), &command]);
+                }
+            }
+        }
+        Ok(first)
+    }
+
+    /// Records that the caller of a command has left.
+    pub(crate) fn abandon(&mut self, sequence: u64) {
+        self.own.abandon(self.sessions.current_proposal(sequence));
+    }
+
+    /// Records an applied entry. If the state machine has produced a reply for it, returns the
+    /// sequence number by which its caller knows the command.
+    pub(crate) fn on_applied(&mut self, incarnation: u64, sequence: u64) -> Option<u64> {
+        let has_reply = self.own.on_applied(incarnation, sequence);
+        has_reply.then(|| self.sessions.on_applied(sequence))
+    }
+
+    /// Gives up on the proposals that an installed snapshot may contain, and retries those in a
+    /// shared session. Returns the highest sequence number among all of them.
+    pub(crate) fn on_snapshot(&mut self, outcome: ProposalOutcome, term: Term) -> Option<u64> {
+        let covered = self.own.covered_by(outcome);
+        let through = self.own.on_snapshot(outcome, term)?;
+
+        self.sessions.retry(&mut self.own, through, covered);
+        Some(through)
     }
 
     /// Returns the next block to append, if this member is the leader. A follower forwards its
@@ -209,7 +268,7 @@ impl Proposer {
         RequestProgress {
             sent: self.own.last_sent(),
             committed: self.positions.sequence_at(commit_index),
-            finished: self.own.oldest() - 1,
+            finished: self.sessions.finished(&self.own),
             confirmed,
         }
     }

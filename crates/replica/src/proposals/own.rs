@@ -168,6 +168,10 @@ impl OwnProposals {
         self.incarnation
     }
 
+    pub(crate) fn limits(&self) -> Limits {
+        self.limits
+    }
+
     pub(crate) fn awaited(&self) -> Awaited {
         Awaited { incarnation: self.incarnation, unanswered_through: self.unanswered_through }
     }
@@ -200,15 +204,26 @@ impl OwnProposals {
     /// Queues proposals with consecutive sequence numbers, and returns the first number.
     pub(crate) fn add(&mut self, commands: impl IntoIterator<Item = Bytes>) -> u64 {
         let first = self.next;
-        let Limits { batch_entries_max, batch_bytes_max, .. } = self.limits;
         for command in commands {
-            self.open.push(EntryKind::Command, self.incarnation, self.next, &command);
-            self.next += 1;
-            if self.open.count() >= batch_entries_max || self.open.bytes_len() >= batch_bytes_max {
-                self.close();
-            }
+            self.push([&[], &command]);
         }
         first
+    }
+
+    /// Returns the sequence number that the next proposal receives.
+    pub(crate) fn next_sequence(&self) -> u64 {
+        self.next
+    }
+
+    /// Queues one proposal, which consists of a header and a payload.
+    pub(crate) fn push(&mut self, parts: [&[u8]; 2]) {
+        self.open.push_parts(EntryKind::Command, self.incarnation, self.next, parts);
+        self.next += 1;
+
+        let Limits { batch_entries_max, batch_bytes_max, .. } = self.limits;
+        if self.open.count() >= batch_entries_max || self.open.bytes_len() >= batch_bytes_max {
+            self.close();
+        }
     }
 
     /// Moves the open batch to the end of the queue, unless it is empty.
@@ -421,15 +436,30 @@ impl OwnProposals {
         true
     }
 
+    /// Returns the commands that [`Self::on_snapshot`] will give up, unless they are abandoned.
+    pub(crate) fn covered_by(&self, outcome: ProposalOutcome) -> Vec<Bytes> {
+        let covered = self.oldest()..=self.last_covered(outcome);
+        let entries = self.batches.range(..self.sent).flat_map(|batch| batch.block.entries());
+
+        let is_awaited =
+            |sequence| covered.contains(&sequence) && !self.abandoned.contains(&sequence);
+        entries.filter(|entry| is_awaited(entry.sequence)).map(|entry| entry.body).collect()
+    }
+
+    /// Returns the last proposal that a snapshot may contain.
+    fn last_covered(&self, outcome: ProposalOutcome) -> u64 {
+        match outcome {
+            ProposalOutcome::AppliedThrough(sequence) => sequence,
+            // The sent proposals may have been applied, so they must not be resent.
+            ProposalOutcome::Unknown => self.last_sent.1,
+        }
+    }
+
     /// Gives up on the proposals that an installed snapshot may contain. `term` is the term of its
     /// last entry. Returns the highest sequence number that gets no reply, if any.
     pub(crate) fn on_snapshot(&mut self, outcome: ProposalOutcome, term: Term) -> Option<u64> {
         let oldest = self.oldest_sent()?;
-        let through = match outcome {
-            ProposalOutcome::AppliedThrough(sequence) => sequence,
-            // The sent proposals may have been applied, so they must not be resent.
-            ProposalOutcome::Unknown => self.last_sent.1,
-        };
+        let through = self.last_covered(outcome);
         self.unanswered_through = self.unanswered_through.max(through);
         self.abandoned.retain(|sequence| through < *sequence);
 

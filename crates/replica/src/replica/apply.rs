@@ -123,13 +123,13 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         let last_included = checkpoint.last_included();
 
         // Give up on this member's proposals that the checkpoint already contains. Their replies
-        // are lost, and a resend would apply them twice.
-        let own_proposals = &mut self.proposer.own;
+        // are lost, and without a session, a resend would apply them twice.
+        let own_proposals = &self.proposer.own;
         let outcome = meta.applied_proposals.of(own_proposals.incarnation());
         if !own_proposals.can_have_outcome(outcome) {
             return Err(Fatal::UnexpectedProposal { index: last_included.index });
         }
-        let unanswered = own_proposals.on_snapshot(outcome, last_included.term);
+        let unanswered = self.proposer.on_snapshot(outcome, last_included.term);
         self.effects.unanswered = self.effects.unanswered.max(unanswered);
 
         self.consensus.install(now, last_included, &meta.membership);
@@ -281,10 +281,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
                         return Err(Fatal::UnexpectedProposal { index });
                     }
 
-                    let has_reply = self.proposer.own.on_applied(entry.incarnation, entry.sequence);
-                    if has_reply {
+                    let awaited = self.proposer.on_applied(entry.incarnation, entry.sequence);
+                    if let Some(sequence) = awaited {
                         let reply = replies.next().expect("one reply per waiting command");
-                        self.effects.replies.push((entry.sequence, reply));
+                        self.effects.replies.push((sequence, reply));
                     }
                     self.checks.on_command(entry.body.len());
                 }

@@ -2,7 +2,6 @@
 
 use std::time::Duration;
 
-use bytes::Bytes;
 use quorate_log::{Disk, Synced};
 use quorate_raft::{Envelope, Input, Instant, Message, NodeId, ReadTicket, Term};
 
@@ -11,6 +10,7 @@ use crate::checkpoint::serve::PartRequest;
 use crate::consistency::DigestReport;
 use crate::error::EnqueueError;
 use crate::message::{Append, Body, PeerMessage, Proposals, RejectReason};
+use crate::proposals::Proposal;
 use crate::proposals::slow_disk::maybe_report_received;
 use crate::reads::BoundedRead;
 use crate::replica::{Replica, context};
@@ -119,7 +119,8 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     ///
     /// Commands wait while there is no leader, and are resent after a leader change. Each is
     /// applied at most once. Unless it is [abandoned](Self::abandon) or this member stops, each
-    /// gets a reply or is covered by [`crate::Effects::unanswered`].
+    /// gets a reply or is covered by [`crate::Effects::unanswered`]. Retries use up sequence
+    /// numbers too, so there may be a gap between two calls.
     ///
     /// # Errors
     /// Fails if this member or the leader is overloaded, or if disk space is lacking. No command is
@@ -127,10 +128,10 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     pub fn enqueue(
         &mut self,
         now: Instant,
-        commands: impl IntoIterator<Item = Bytes>,
+        commands: impl IntoIterator<Item: Into<Proposal>>,
     ) -> Result<u64, EnqueueError> {
         let context = context(now, &self.consensus, &self.machine);
-        self.proposer.enqueue(&context, commands)
+        self.proposer.enqueue(&context, commands.into_iter().map(Into::into))
     }
 
     /// Reports that nobody wants a queued command any more, for example after a timeout.
@@ -138,7 +139,7 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// The command is then neither sent nor sent again. If a leader has it or is about to receive
     /// it, it may still be applied, and then gets a reply. Unknown sequence numbers are ignored.
     pub fn abandon(&mut self, sequence: u64) {
-        self.proposer.own.abandon(sequence);
+        self.proposer.abandon(sequence);
     }
 
     /// Requests a linearizable read (thesis 6.4). One ticket covers all reads that are waiting now.

@@ -26,6 +26,9 @@ use quorate_raft::Index;
 const SESSION: u8 = 0xff;
 const PLAIN: u8 = 0xfe;
 
+/// The size of the part of a header that precedes its varints.
+const TAG_AND_CLIENT_BYTES: usize = 1 + 16;
+
 /// The ID of a client. Choose it at random: clients that share an ID receive each other's replies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ClientId(u128);
@@ -63,7 +66,7 @@ pub struct RequestHeader {
 
 impl RequestHeader {
     /// The maximum size of an encoded header.
-    pub const BYTES_MAX: usize = 1 + 16 + 3 * VARINT_BYTES_MAX;
+    pub const BYTES_MAX: usize = TAG_AND_CLIENT_BYTES + 3 * VARINT_BYTES_MAX;
 
     /// Returns the header for a request that has an idempotency key instead of a sequence number.
     /// The key should be random, or the hash of a random string. All attempts use the same key.
@@ -99,20 +102,38 @@ impl RequestHeader {
     /// # Panics
     /// Panics if the header [is invalid](Self::is_valid).
     pub fn put(&self, out: &mut BytesMut) {
+        out.extend_from_slice(self.encode_in(&mut [0; Self::BYTES_MAX]));
+    }
+
+    /// Encodes the header in `buffer`, and returns the part that it has filled.
+    pub(crate) fn encode_in<'a>(&self, buffer: &'a mut [u8; Self::BYTES_MAX]) -> &'a [u8] {
         assert!(self.is_valid(), "the sequence must exceed the acknowledged sequence");
 
-        out.put_u8(SESSION);
-        out.put_u128(self.client.0);
-        let mut put_number = |number| encode_varint(number, |byte| out.put_u8(byte));
-        put_number(self.sequence);
-        if self.is_key() {
-            return;
-        }
+        buffer[0] = SESSION;
+        buffer[1..TAG_AND_CLIENT_BYTES].copy_from_slice(&self.client.0.to_be_bytes());
+        let mut length = TAG_AND_CLIENT_BYTES;
+        let mut put_number = |number| {
+            encode_varint(number, |byte| {
+                buffer[length] = byte;
+                length += 1;
+            });
+        };
 
-        put_number(self.sequence - self.acknowledged - 1);
-        // Saturation can only lower `since`, which may reject a request but never applies one
-        // twice. Besides, no log reaches `u64::MAX`.
-        put_number(self.since.map_or(0, |since| since.value().saturating_add(1)));
+        put_number(self.sequence);
+        if !self.is_key() {
+            put_number(self.sequence - self.acknowledged - 1);
+            // Saturation can only lower `since`, which may reject a request but never applies one
+            // twice. Besides, no log reaches `u64::MAX`.
+            put_number(self.since.map_or(0, |since| since.value().saturating_add(1)));
+        }
+        &buffer[..length]
+    }
+
+    /// Returns the header of a log command, if it has a valid one.
+    #[must_use]
+    pub fn of_command(command: &[u8]) -> Option<Self> {
+        let Envelope::Session { header, .. } = open(command) else { return None };
+        Some(header)
     }
 
     /// Decodes the bytes after the tag. Returns the header and its length, including the tag.
@@ -178,8 +199,6 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-
-    const TAG_AND_CLIENT_BYTES: usize = 17;
 
     fn header(client: u128, sequence: u64, acknowledged: u64, since: Option<u64>) -> RequestHeader {
         let since = since.map(Index::new);

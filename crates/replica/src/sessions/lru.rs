@@ -74,6 +74,11 @@ impl Lru {
         Some(id)
     }
 
+    /// Returns a session, without the atomic operation that a modification needs.
+    pub(super) fn peek(&self, id: SlotId) -> &Session {
+        self.slots[id.at()].session.as_ref().expect(IN_USE)
+    }
+
     /// Returns a session for modification. If a snapshot shares it, it is copied first.
     pub(super) fn session(&mut self, id: SlotId) -> &mut Session {
         Arc::make_mut(self.slots[id.at()].session.as_mut().expect(IN_USE))

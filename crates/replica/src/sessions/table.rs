@@ -225,13 +225,13 @@ impl Table {
 
     /// Looks up the request of the command at index `at` in an existing session.
     fn look_up(
-        &mut self,
+        &self,
         at: Index,
         header: &RequestHeader,
         fingerprint: u64,
         slot: SlotId,
     ) -> Result<Lookup, SessionError> {
-        let session = self.sessions.session(slot);
+        let session = self.sessions.peek(slot);
 
         // Reject a request that the client has acknowledged. Its cached reply is gone, so it would
         // otherwise look new and be applied again.

@@ -31,6 +31,9 @@ use crate::state_machine::{
 };
 use crate::version::{Release, Version};
 
+/// The initial size of a command's buffer, which most commands do not outgrow.
+const COMMAND_CAPACITY: usize = 128;
+
 /// The adapter that runs a [`StateMachine`] as a [`RawStateMachine`].
 pub struct Typed<M> {
     machine: M,
@@ -72,10 +75,10 @@ impl<M: StateMachine> Typed<M> {
     ///
     /// # Errors
     /// Returns the description of the problem.
-    pub fn encode(command: &M::Command, release: Release) -> Result<Bytes, String> {
-        let mut bytes = Vec::new();
+    pub fn encode(command: &M::Command, release: Release) -> Result<Vec<u8>, String> {
+        let mut bytes = Vec::with_capacity(COMMAND_CAPACITY);
         encode(command, Format::of(release), &mut bytes).map_err(|error| error.to_string())?;
-        Ok(bytes.into())
+        Ok(bytes)
     }
 
     /// Decodes a command.

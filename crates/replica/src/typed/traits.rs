@@ -38,8 +38,9 @@ pub trait StateMachine: Snapshot + Send + 'static {
     /// The result of a command. It is encoded only to answer a retry.
     type Reply: Serialize + DeserializeOwned + Send + 'static;
 
-    /// True if every command needs only microseconds, and never blocks. Commands then run without
-    /// a thread switch.
+    /// True if every command needs only microseconds, and never blocks. This hint gains little,
+    /// because a member notices by itself when commands are quick, and then saves the same switch
+    /// of threads.
     const IS_SHORT: bool = false;
 
     /// The highest version that this program supports. Raise it with each change to the commands or

@@ -180,7 +180,7 @@ impl Encoded {
         let bytes = Typed::<M>::encode(command, Release::CURRENT).unwrap_or_else(|reason| {
             panic!("{command:?} cannot be encoded and decoded ({reason}); change its type")
         });
-        Self { bytes, text: format!("{command:?}") }
+        Self { bytes: bytes.into(), text: format!("{command:?}") }
     }
 }
 

@@ -8,6 +8,7 @@ use quorate_raft::{Index, Term};
 use quorate_replica::Proposals;
 
 use crate::checkers::ensure;
+use crate::clients::Shared;
 use crate::runner::Mark;
 use crate::workload::Workload;
 use crate::world::World;
@@ -38,6 +39,11 @@ impl<W: Workload> World<W> {
             };
             for (sequence, (attempt, _)) in here.proposed.extract_if(.., is_own) {
                 replica.abandon(sequence);
+                if here.shared.remove(&sequence) == Some(Shared::Retried) {
+                    here.shared.insert(sequence, Shared::AbandonedRetry { attempt });
+                    continue;
+                }
+
                 let sent_in = if sequence <= sent_through { term } else { Term::ZERO };
                 here.abandoned.insert(sequence, Abandoned { attempt, sent_in });
                 here.has_abandoned = true;

@@ -8,6 +8,7 @@
 mod abandon;
 pub(crate) mod requests;
 pub(crate) mod sessions;
+mod shared;
 
 use std::fmt;
 
@@ -23,7 +24,9 @@ pub(crate) use abandon::Abandoned;
 pub(crate) use requests::RedundantRetry;
 pub(crate) use sessions::{
     BYTES_ENOUGH, ClientSessions, SESSIONS_ENOUGH, TOKEN_BYTES_END, Ticket, Token, limits,
+    shared_commands_max,
 };
+pub(crate) use shared::Shared;
 
 /// All clients and their history. The methods for retries are in `requests.rs`.
 pub(crate) struct Clients<W: Workload> {

@@ -4,14 +4,15 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use quorate_raft::{ReadTicket, Term};
+use quorate_replica::Proposal;
 use quorate_replica::sessions::SessionError;
 
 use crate::checkers::ensure;
-use crate::clients::{Answer, AnswerStatus, Clients};
+use crate::clients::{Answer, AnswerStatus, Clients, Shared};
 use crate::runner::Mark;
 use crate::schedule::{Settings, wide};
 use crate::workload::{Outcome, Request, Response, Workload};
-use crate::world::{Event, Reader, Time, World, encode_command};
+use crate::world::{Event, Reader, Time, World, encode_command, numbered};
 
 /// The size of a log entry without its command.
 const ENTRY_BYTES: u64 = 21;
@@ -152,6 +153,7 @@ impl<W: Workload> World<W> {
     /// Proposes the command of an attempt at a member.
     fn propose(&mut self, attempt: usize, member: usize, body: &Bytes) {
         let local = self.local(member);
+        let is_shared = self.uses_shared_session(attempt);
         let here = &mut self.members[member];
         let Some(replica) = &mut here.replica else { return };
 
@@ -163,9 +165,16 @@ impl<W: Workload> World<W> {
         let number = u64::try_from(operation).expect("operations are few");
         let bytes = encode_command(self.clients.head_of(attempt), number, body);
         let size = wide(bytes.len()) + ENTRY_BYTES;
+        let proposal = if is_shared {
+            Proposal::InSharedSession(numbered(number, body))
+        } else {
+            bytes.into()
+        };
 
-        match replica.enqueue(local, [bytes]) {
+        match replica.enqueue(local, [proposal]) {
             Ok(sequence) => {
+                here.shared.extend(is_shared.then_some((sequence, Shared::Proposed)));
+
                 let Settings { proposals, limits, .. } = self.schedule.settings;
                 let count = wide(here.proposed.len());
                 let bytes = || here.proposed.values().map(|(_, bytes)| bytes).sum::<u64>();
@@ -329,7 +338,7 @@ impl<W: Workload> World<W> {
         self.schedule_retry(operation, self.now + self.schedule.settings.retry);
     }
 
-    fn send_attempt(&mut self, operation: usize) {
+    pub(super) fn send_attempt(&mut self, operation: usize) {
         let (attempt, member) = self.clients.send(operation);
         let at = self.now + self.network.latency();
         self.queue.push(at, Event::Request { attempt, member });

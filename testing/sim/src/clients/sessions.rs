@@ -32,6 +32,13 @@ pub(crate) fn limits(settings: &Settings) -> Limits {
     }
 }
 
+/// Returns the number of unacknowledged commands that fit into one session, whatever their replies.
+pub(crate) fn shared_commands_max(settings: &Settings) -> u64 {
+    let Limits { client_replies_max, client_bytes_max, .. } = limits(settings);
+    let fitting = client_bytes_max / (Limits::REPLY_OVERHEAD + TOKEN_BYTES_END);
+    client_replies_max.min(fitting).max(1)
+}
+
 /// Returns whether the table may evict a session in this run.
 fn may_forget(settings: &Settings) -> bool {
     settings.sessions_max < SESSIONS_ENOUGH || settings.session_bytes < BYTES_ENOUGH

@@ -129,6 +129,7 @@ marks! {
     RetryAnswered = "a retry was answered with the first reply",
     RetryAfterLeader = "a retry was answered with the first reply by a later leader",
     RetryFromSnapshot = "a retry was answered from a restored snapshot",
+    SharedRetried = "a member retried a command in its shared session",
     RetryLong = "a request was sent again long after it was answered",
     DuplicateFiltered = "a duplicate was applied at two indices and took effect once",
     SentTwice = "a request was sent to two members at once",

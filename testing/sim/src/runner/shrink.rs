@@ -290,6 +290,7 @@ const SETTINGS: &[fn(&mut Schedule)] = &[
     |schedule| schedule.settings.all_requests = false,
     |schedule| schedule.settings.key_bytes = 0,
     |schedule| schedule.settings.one_read = false,
+    |schedule| schedule.settings.shared_sessions = false,
     |schedule| schedule.settings.slow_jobs = 0,
     |schedule| schedule.settings.checkpoint_errors = 0,
     |schedule| schedule.settings.slow_writes = 0,

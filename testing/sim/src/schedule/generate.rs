@@ -191,6 +191,7 @@ fn settings(profile: &Profile, random: &mut Random) -> Settings {
         users: false,
         key_bytes: 0,
         one_read: false,
+        shared_sessions: false,
         slow_jobs: 0,
         checkpoint_errors: 0,
         slow_writes: 0,
@@ -314,6 +315,7 @@ fn draw_sessions(settings: &mut Settings, random: &mut Random) {
     if random.below(3) == 0 {
         settings.reply_bytes = random.between(8, TOKEN_BYTES_END);
     }
+    settings.shared_sessions = random.below(2) == 0;
 }
 
 struct Generator {

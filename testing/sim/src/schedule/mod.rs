@@ -159,6 +159,9 @@ pub struct Settings {
     pub key_bytes: usize,
     /// If true, a member has one linearizable read in flight, so no later read hides a lost one.
     pub one_read: bool,
+    /// If true, a member puts most commands without a session into its shared sessions.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub shared_sessions: bool,
     /// The percentage of snapshot jobs that may outlast an election.
     pub slow_jobs: u64,
     /// The percentage of the steps of checkpoints in which one disk operation may fail.

@@ -31,7 +31,7 @@ impl Workload for OnDiskWorkload {
                 let padding = " ".repeat(turn.settings.value_bytes);
                 let command = format!("{}{padding}", turn.operation + 1);
                 Request::Command(
-                    Self::Machine::encode(&command, turn.release).expect("it is a string"),
+                    Self::Machine::encode(&command, turn.release).expect("it is a string").into(),
                 )
             }
         }

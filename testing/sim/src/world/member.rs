@@ -12,7 +12,7 @@ use quorate_replica::{
 };
 
 use crate::checkers::{Durable, SnapshotRecord};
-use crate::clients::Abandoned;
+use crate::clients::{Abandoned, Shared, shared_commands_max};
 use crate::faults::{Greetings, founders};
 use crate::schedule::{Settings, mix};
 use crate::world::{Clock, Database, Machine, Tested, Time, slot_of};
@@ -82,6 +82,8 @@ pub(crate) struct Member<M: Tested> {
     /// The client attempts that wait for their proposals to be applied, by the proposal's sequence
     /// number. Each has the size of its command.
     pub(crate) proposed: BTreeMap<u64, (usize, u64)>,
+    /// The commands in shared sessions, by the sequence number of their first proposal.
+    pub(crate) shared: BTreeMap<u64, Shared>,
     /// The proposals whose clients have left, by sequence number.
     pub(crate) abandoned: BTreeMap<u64, Abandoned>,
     /// The attempts that wait for a linearizable read, in ticket order.
@@ -209,6 +211,7 @@ impl<M: Tested> Member<M> {
             disk_factor: 1,
             disk_until: 0,
             proposed: BTreeMap::new(),
+            shared: BTreeMap::new(),
             abandoned: BTreeMap::new(),
             readers: Vec::new(),
             catching_up: None,
@@ -241,6 +244,7 @@ impl<M: Tested> Member<M> {
         self.timer_at = None;
         self.crash_in = None;
         self.proposed.clear();
+        self.shared.clear();
         self.abandoned.clear();
         self.readers.clear();
         self.catching_up = None;
@@ -392,6 +396,7 @@ pub(crate) fn setup(settings: &Settings, seed: u64, id: NodeId, incarnation: u32
             batch_bytes_max: settings.limits.batch_bytes,
             apply_bytes_max: settings.limits.apply_bytes,
             incarnations_max: settings.limits.incarnations,
+            session_commands_max: shared_commands_max(settings),
         },
     }
 }

@@ -49,7 +49,8 @@ pub(crate) use process::{RESTART, RESTORE_OPERATIONS, RETRY};
 pub(crate) use server::Coordination;
 pub(crate) use snapshot_io::intact_checkpoints;
 pub(crate) use state_machine::{
-    CommandResponse, Machine, ReplySource, Tested, encode_command, known_part, split_command,
+    CommandResponse, Machine, ReplySource, Tested, encode_command, known_part, numbered,
+    split_command,
 };
 pub(crate) use time::{Clock, NORMAL_RATE, Queue, SECOND, Time};
 

@@ -13,7 +13,7 @@ use std::fmt::Debug;
 use std::io::{self, Read};
 use std::rc::Rc;
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use quorate_raft::Index;
 use quorate_replica::sessions::{Limits, RequestHeader, SessionError, Sessions, plain};
 use quorate_replica::{
@@ -147,17 +147,16 @@ pub(crate) fn known_part(version: Version, machine: &impl RawStateMachine) -> Ve
 
 /// Encodes an operation for the log.
 pub(crate) fn encode_command(head: Option<&RequestHeader>, operation: u64, body: &Bytes) -> Bytes {
-    let before = if head.is_some() { RequestHeader::BYTES_MAX } else { 0 };
-    let mut bytes = BytesMut::with_capacity(before + body.len() + NUMBER_BYTES);
-
-    if let Some(head) = head {
-        head.put(&mut bytes);
+    let command = numbered(operation, body);
+    match head {
+        Some(head) => head.encode(&command),
+        None => plain(command.into()),
     }
-    bytes.extend_from_slice(body);
-    bytes.put_u64_le(operation);
+}
 
-    let bytes = bytes.freeze();
-    if head.is_some() { bytes } else { plain(bytes) }
+/// Returns the body of an operation, followed by its number.
+pub(crate) fn numbered(operation: u64, body: &[u8]) -> Vec<u8> {
+    [body, &operation.to_le_bytes()].concat()
 }
 
 /// Splits a command into its body and its operation number.

@@ -10,7 +10,7 @@ use quorate_wire::Route;
 
 use crate::checkers::promises::needs_term;
 use crate::checkers::{Checker, Durable, Moment, ensure, violated};
-use crate::clients::Answer;
+use crate::clients::{Answer, Shared};
 use crate::runner::Mark;
 use crate::workload::{Response, Workload};
 use crate::world::{
@@ -375,7 +375,12 @@ impl<W: Workload> World<W> {
     fn reply(&mut self, member: usize, sequence: u64, response: CommandResponse) {
         let here = &mut self.members[member];
         // Removing the proposal ensures that a second reply is detected.
-        let pending = here.proposed.remove(&sequence).map(|(attempt, _)| attempt);
+        let mut pending = here.proposed.remove(&sequence).map(|(attempt, _)| attempt);
+        let shared = here.shared.remove(&sequence);
+        if let Some(Shared::AbandonedRetry { attempt }) = shared {
+            pending = Some(attempt);
+        }
+
         let Some(attempt) = pending.or_else(|| self.on_abandoned_applied(member, sequence)) else {
             violated(
                 Checker::AtMostOnce,
@@ -394,6 +399,10 @@ impl<W: Workload> World<W> {
             "member {} answers operation {operation}, its proposal {sequence}, with {response:?}",
             member + 1
         );
+
+        if let Some(stage) = shared {
+            self.on_shared_reply(operation, stage, response);
+        }
 
         self.mark_retry(member, operation, response.source);
         if response.source != ReplySource::New {
@@ -435,9 +444,16 @@ impl<W: Workload> World<W> {
         let here = &mut self.members[member];
         here.abandoned.retain(|sequence, _| through < *sequence);
 
-        let later = here.proposed.split_off(&(through + 1));
-        let unanswered = std::mem::replace(&mut here.proposed, later);
-        for (attempt, _) in unanswered.into_values() {
+        // The member itself retries the commands in its shared sessions.
+        for (_, stage) in here.shared.range_mut(..=through) {
+            if *stage == Shared::Proposed {
+                *stage = Shared::Retried;
+            }
+        }
+
+        let is_lost = |sequence: &u64, _: &mut _| !here.shared.contains_key(sequence);
+        let unanswered = Vec::from_iter(here.proposed.extract_if(..=through, is_lost));
+        for (_, (attempt, _)) in unanswered {
             let at = self.now + self.network.latency();
             self.maybe_schedule_retry(self.clients.operation_of(attempt), at);
         }

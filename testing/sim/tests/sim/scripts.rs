@@ -63,6 +63,7 @@ scripts! {
     jobs_reach_all_their_situations = "jobs",
     users_and_alarms_reject_requests = "users",
     retried_requests_are_applied_once = "retries",
+    a_member_retries_the_commands_that_its_snapshot_covers = "shared-sessions",
     a_small_table_of_sessions_rejects_requests = "few-sessions",
     bounded_drift_causes_no_stale_read = "leader-leases",
     a_cluster_takes_the_usual_changes = "membership",

@@ -93,7 +93,7 @@ fn pending_proposals_are_bounded_in_number_and_bytes() {
         member.propose(&["a"]).unwrap();
         // These two stay in the open batch, because no poll follows them.
         for _ in 0..2 {
-            member.replica.enqueue(member.now, ["a".into()]).unwrap();
+            member.replica.enqueue(member.now, [bytes::Bytes::from("a")]).unwrap();
         }
 
         let proposed = member.propose(&["a"]);
