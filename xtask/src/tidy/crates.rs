@@ -87,6 +87,11 @@ struct Crate<'a> {
     text: &'a str,
 }
 
+/// Returns the manifests of the crates, except those in the benchmark's own workspace.
+fn manifests(tree: &Tree) -> impl Iterator<Item = (&str, &str)> {
+    tree.ending("/Cargo.toml").filter(|(path, _)| !path.starts_with("bench/"))
+}
+
 /// Returns the crates under `crates/` and `testing/`.
 fn crates(tree: &Tree) -> impl Iterator<Item = Crate<'_>> {
     tree.ending("/Cargo.toml").filter_map(|(path, text)| {
@@ -170,7 +175,7 @@ pub(super) fn reasons(tree: &Tree) -> Vec<Finding> {
     }
     // A separate workspace cannot inherit from the root.
     let is_member = |text: &str| !text.lines().any(|line| line == "[workspace]");
-    for (path, text) in tree.ending("/Cargo.toml").filter(|(_, text)| is_member(text)) {
+    for (path, text) in manifests(tree).filter(|(_, text)| is_member(text)) {
         for dependency in dependencies(text) {
             let name = dependency.name;
             // A crate depends on itself to enable a feature for its tests.
@@ -206,7 +211,7 @@ pub(super) fn bare_core(tree: &Tree) -> Vec<Finding> {
 
 /// Checks that every crate enables the workspace's lints.
 pub(super) fn lints(tree: &Tree) -> Vec<Finding> {
-    tree.ending("/Cargo.toml")
+    manifests(tree)
         .filter(|(_, text)| {
             !entries(text).iter().any(|entry| {
                 let name = (entry.section, entry.key);
