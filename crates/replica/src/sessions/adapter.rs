@@ -11,7 +11,11 @@ use crate::state_machine::{
     Checkpoint, Command, DeltaReader, Failure, LocalCopies, OnDiskStatus, RawStateMachine,
     ReplyMode, ResourceStatus, ValueFile, ValueStore, WriteSnapshot,
 };
-use crate::version::Version;
+use crate::version::{Release, Version};
+
+/// The maximum number of cached replies from 0.6 on. Nobody acknowledges the last replies of a
+/// process that has ended, and each of its shared sessions may have a thousand.
+const REPLIES_MAX: u64 = 256 * 1024;
 
 /// A state machine that applies each client request once. See [the module](super).
 ///
@@ -24,6 +28,8 @@ pub struct Sessions<M: RawStateMachine> {
     /// True if a request with a known idempotency key must have the same bytes as the first request
     /// with that key.
     compares_keyed_commands: bool,
+    /// The number of cached replies above which sessions are evicted, at this cluster version.
+    replies_max: u64,
     /// A reusable buffer for the replies of the inner state machine.
     replies: Vec<M::Reply>,
 }
@@ -52,7 +58,13 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
     #[must_use]
     pub fn with_limits(machine: M, limits: Limits) -> Self {
         let table = SessionTable::new(limits);
-        Self { machine, table, compares_keyed_commands: true, replies: Vec::new() }
+        Self {
+            machine,
+            table,
+            compares_keyed_commands: true,
+            replies_max: u64::MAX,
+            replies: Vec::new(),
+        }
     }
 
     /// Returns the inner state machine.
@@ -116,6 +128,7 @@ impl<M: RawStateMachine<Reply: SavedReply>> Sessions<M> {
         };
 
         let result = self.table.apply_once(command, header, request, apply);
+        self.table.evict_above(self.replies_max);
         self.table.drop_replies_above(Limits::STANDARD.bytes_max);
         result?.map(|attempt| attempt.0).transpose()
     }
@@ -215,6 +228,7 @@ impl<M: RawStateMachine<Reply: SavedReply>> RawStateMachine for Sessions<M> {
     }
 
     fn set_version(&mut self, version: Version) {
+        self.replies_max = if version.release < Release::V0_6 { u64::MAX } else { REPLIES_MAX };
         self.machine.set_version(version);
     }
 

@@ -76,6 +76,11 @@ impl SessionTable {
         self.keys.trim(bytes_max - self.table.usage());
     }
 
+    /// Evicts the oldest sessions until at most `replies_max` replies are cached.
+    pub(super) fn evict_above(&mut self, replies_max: u64) {
+        self.table.evict_above(replies_max);
+    }
+
     /// Drops the oldest replies of the sessions if their total size exceeds `bytes_max`. Unlike an
     /// eviction, this never changes whether a command is applied.
     pub(super) fn drop_replies_above(&mut self, bytes_max: u64) {

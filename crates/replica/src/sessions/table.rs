@@ -134,6 +134,13 @@ impl Table {
         }
     }
 
+    /// Evicts sessions until at most `replies_max` replies are cached.
+    pub(super) fn evict_above(&mut self, replies_max: u64) {
+        while replies_max < self.replies {
+            self.evict();
+        }
+    }
+
     /// Drops the oldest replies if their total size exceeds `bytes_max`. Their requests remain
     /// known.
     pub(super) fn drop_replies_above(&mut self, bytes_max: u64) {

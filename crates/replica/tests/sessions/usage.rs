@@ -1,9 +1,9 @@
 //! Tests of the methods with which a wrapper enforces a quota on the session table.
 
-use quorate_replica::ReplyMode;
-use quorate_replica::sessions::{Limits, RequestHeader, SessionError, SessionTable};
+use quorate_replica::sessions::{Limits, RequestHeader, SessionError, SessionTable, Sessions};
+use quorate_replica::{RawStateMachine, Release, ReplyMode, Version};
 
-use crate::rig::{Client, HeaderExt, Rig, SMALL, command, keyed, reply};
+use crate::rig::{Client, HeaderExt, Ledger, Rig, SMALL, command, keyed, reply};
 
 /// The length of each reply in [`filled`].
 const REPLY_BYTES: u64 = 10;
@@ -82,6 +82,23 @@ fn trimming_shares_the_limit_between_sessions_and_keys() {
         assert_eq!(table.sessions(), after.sessions.into(), "{before:?}, {bytes_max}");
         assert_eq!(table.keys(), after.keys.into(), "{before:?}, {bytes_max}");
     }
+}
+
+/// A member of 0.5 keeps these sessions, so a newer one must keep them too until the upgrade.
+#[test]
+fn the_replies_of_ended_processes_are_bounded_from_0_6_on() {
+    let mut rig = Rig { machine: Sessions::new(Ledger::default()), at: 0 };
+    for client in 1..=260 {
+        for sequence in 1..=1024 {
+            rig.send(Client(client).request(sequence), "").unwrap();
+        }
+    }
+    assert_eq!(rig.machine.table().sessions(), 260);
+
+    rig.machine.set_version(Version { release: Release::V0_6, machine: 0 });
+    rig.send(Client(261).request(1), "").unwrap();
+
+    assert_eq!(rig.machine.table().sessions(), 256);
 }
 
 #[test]
