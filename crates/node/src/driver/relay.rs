@@ -124,6 +124,9 @@ impl<F: Future + Unpin, E: FnOnce(F::Output)> Shared<F, E> {
                 Turn::End(result) => {
                     self.dismiss();
 
+                    // A queued errand may own the state machine, and with it a database.
+                    drop(baton.errands);
+
                     // Release the peer port before reporting the stop, so that the caller can
                     // restart the member immediately. Do not wait for pending DNS lookups.
                     baton.runtime.shutdown_background();
