@@ -34,12 +34,12 @@
 //! # Internals
 //!
 //! The *driver* thread of a [`Node`] owns the replica and runs the peer streams. It reads events
-//! from its inbox and emits their effects in batches. Other threads apply commands, run queries
-//! and access the files, so slow work never blocks the driver. Clients call from their own threads
-//! and receive their replies in batches.
+//! from its inbox and emits their effects in batches. Other threads access the files, and run
+//! commands and queries unless they are quick. If one is slow after all, a second thread takes over
+//! as the driver. Clients call from their own threads and receive their replies in batches.
 //!
 //! Invariants:
-//! - One thread steps the replica. No lock is held while it does.
+//! - One thread at a time steps the replica. No lock is held while it does.
 //! - Every queue has a named bound. If a queue is full, the request is rejected immediately.
 //! - A failed sync, an unreadable log or a panic in the state machine stops the node. It serves no
 //!   further requests, and [`Node::stopped`] returns the reason.

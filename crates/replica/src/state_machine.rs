@@ -122,8 +122,8 @@ pub trait RawStateMachine {
 
     /// Returns whether `command` is certain to be applied in microseconds, without blocking.
     ///
-    /// Commands normally run on the apply thread. A small batch of short commands runs on the
-    /// driver thread instead, because two thread switches would cost more than the batch.
+    /// Commands normally run in a job, during which the driver can continue. A small batch of short
+    /// commands runs within the poll instead, because the job would cost more than the batch.
     fn is_short(&self, _command: &Bytes) -> bool {
         false
     }
