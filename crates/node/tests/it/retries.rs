@@ -36,10 +36,10 @@ async fn start(network: &Network) -> Vec<Node<Counter>> {
     let mut nodes = Vec::new();
     for id in 1..=3 {
         let builder = network.builder(id).snapshots(snapshots);
-        nodes.push(builder.start(Counter::default()).await.unwrap());
+        nodes.push(builder.start(Counter::default()).await.expect("it starts"));
     }
     for node in &nodes {
-        node.stale_read(|_| ()).await.unwrap();
+        node.stale_read(|_| ()).await.expect("it catches up");
     }
 
     nodes.sort_by_key(|node| node.status().leader != Some(node.id()));
