@@ -160,7 +160,8 @@ impl RaftNetworkV2<C> for Peer {
                                 in_flight += 1;
                             }
                             frame = connection.next(), if in_flight > 0 => {
-                                let reply: StreamAppendResult<C> = decode(frame).map_err(unreachable)?;
+                                let reply: StreamAppendResult<C> =
+                                    decode(frame).map_err(unreachable)?;
                                 let state = (peer, connection, input, in_flight - 1);
                                 return Ok(Some((reply.map_err(Into::into), state)));
                             }
