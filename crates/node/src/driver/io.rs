@@ -63,8 +63,8 @@ pub(crate) struct Workers {
 }
 
 impl Workers {
-    /// Starts the threads. They exit when this handle is dropped. Without `errands`, the driver runs
-    /// all jobs at once instead. That suits a disk in memory, which never blocks.
+    /// Starts the threads. They exit when this handle is dropped. Without `errands`, the driver
+    /// runs all jobs at once instead. That suits a disk in memory, which never blocks.
     pub(crate) fn start(
         inbox: &Arc<Inbox>,
         metrics: &Arc<NodeMetrics>,
