@@ -229,7 +229,13 @@ const SECOND_VOTE: &[Stage] = &[
         "n1 restarts, and the request of n3 reaches it. With the rule broken, n1 votes again. \
          Both candidates have two of three votes, so term 2 has two leaders. They can commit \
          different entries.",
-        &[Do("restore.3.1 stop.1 start.1"), VIOLATION],
+        &[
+            Do("restore.3.1 stop.1 start.1"),
+            // With the rule in force, n3 would otherwise support n1, which would begin term 3.
+            Until(|view| view.n(1).vote == Some(3)),
+            Do("cut.3.1"),
+            VIOLATION,
+        ],
     )
     .or_kept(
         "n1 restarts, and the request of n3 reaches it. It finds its vote on its disk, and \

@@ -63,7 +63,7 @@ fn a_broken_rule_in_force_again_ends_the_run_at_its_refusal() {
     let mut page = start_with_planted_bugs();
     page.open("lesson=second-vote-granted&rule=kept&stage=3&at=1069488");
 
-    let newest = page.text("#steps li:nth-child(-n + 4)");
+    let newest = page.text("#steps li:nth-child(-n + 6)");
     assert!(newest.contains("n1 refuses n3 its vote, because it has voted for n2"), "{newest}");
     assert_eq!(page.text("#variables .term"), "2\n2\n2");
 }
