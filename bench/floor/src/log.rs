@@ -26,7 +26,7 @@ impl Log {
         Ok(Self { file, offset: 0 })
     }
 
-    /// Writes and syncs `bytes`, unless there are none.
+    /// Writes and syncs `bytes`, unless the slice is empty.
     pub(crate) fn store(&mut self, bytes: &[u8]) -> io::Result<()> {
         if bytes.is_empty() {
             return Ok(());

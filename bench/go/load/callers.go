@@ -111,7 +111,7 @@ func (r *run) pace() {
 		planned := start.Add(time.Duration(call*1000/r.count) * time.Millisecond)
 		time.Sleep(time.Until(planned))
 
-		// A call counts by its start. Otherwise a stall at the end would hide its own calls.
+		// Select calls by their start. Otherwise a stall at the end would hide its own calls.
 		isMeasured := r.isMeasuring.Load()
 		r.group.Go(func() {
 			r.call(new((call + 1) * spread))

@@ -143,7 +143,7 @@ impl<M: Member> Run<M> {
             let planned = start + Duration::from_millis(call * 1000 / rate);
             sleep(planned.saturating_duration_since(Instant::now()));
 
-            // A call counts by its start. Otherwise a stall at the end would hide its own calls.
+            // Select calls by their start. Otherwise a stall at the end would hide its own calls.
             let is_measured = self.is_measuring.load(Relaxed);
             let run = self.clone();
             tasks.push(runtime.spawn(async move {
