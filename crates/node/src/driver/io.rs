@@ -8,7 +8,7 @@ use std::ops::ControlFlow;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::mpsc::channel;
+use std::sync::mpsc::{Sender, channel};
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -81,7 +81,7 @@ impl Workers {
 
         Ok(Self {
             log_writes: runner.spawn("quorate-disk", Priority::Normal, Runner::run_sync)?,
-            apply: runner.spawn("quorate-apply", Priority::Urgent, Runner::run_apply)?,
+            apply: runner.spawn_for_machine()?,
             log_reads: runner.spawn("quorate-read", Priority::Normal, Runner::run_read)?,
             checkpoints: runner.spawn("quorate-snapshot", Priority::Low, Runner::run_snapshot)?,
             transfers: runner.spawn("quorate-snapio", Priority::Low, Runner::run_snapshot)?,
@@ -176,27 +176,29 @@ impl Runner {
         priority: Priority,
         run: fn(&Self, J) -> Event,
     ) -> io::Result<Worker<J>> {
-        let runner = self.clone();
-        let run_and_report = move |job: J| {
-            // Catch a panic and pass it to the driver, which would otherwise wait forever for the
-            // result.
-            let result = catch_unwind(AssertUnwindSafe(|| run(&runner, job)));
-            runner.inbox.report(result.unwrap_or_else(Event::Panicked));
-        };
-        let Some(errands) = self.errands.clone() else { return Ok(Box::new(run_and_report)) };
+        let run = self.reporting(run);
+        if self.errands.is_none() {
+            return Ok(Box::new(run));
+        }
 
-        let (worker, jobs) = channel::<Job>();
-        let thread = thread::Builder::new().name(name.into()).stack_size(STACK_BYTES);
-        thread.spawn(move || {
-            if priority == Priority::Low {
-                lower_priority();
-            }
-            jobs.into_iter().for_each(|job| job());
-        })?;
-
-        let timed = Arc::new(Timed { run: run_and_report, average_micros: AtomicU64::new(0) });
+        // A send cannot fail, because the thread runs as long as the driver does.
+        let worker = spawn_thread(name, priority)?;
         Ok(Box::new(move |job| {
-            let is_errand = priority == Priority::Urgent && timed.is_quick();
+            let run = run.clone();
+            worker.send(Box::new(move || run(job))).ok();
+        }))
+    }
+
+    /// Starts the worker of the state machine, whose quick jobs become errands. A sync never does,
+    /// because the driver could not send or receive while the disk works.
+    fn spawn_for_machine(self: &Arc<Self>) -> io::Result<Worker<MachineJob>> {
+        let run = self.reporting(Self::run_apply);
+        let Some(errands) = self.errands.clone() else { return Ok(Box::new(run)) };
+
+        let worker = spawn_thread("quorate-apply", Priority::Normal)?;
+        let timed = Arc::new(Timed { run, average_micros: AtomicU64::new(0) });
+        Ok(Box::new(move |job| {
+            let is_errand = job.job.is_routine() && timed.is_quick();
             let timed = timed.clone();
             let job = Box::new(move || timed.run(job));
 
@@ -209,6 +211,17 @@ impl Runner {
         }))
     }
 
+    /// Returns a function that calls `run`, and pushes the result to the inbox.
+    fn reporting<J>(self: &Arc<Self>, run: fn(&Self, J) -> Event) -> impl Fn(J) + Clone + use<J> {
+        let runner = self.clone();
+        move |job| {
+            // Catch a panic and pass it to the driver, which would otherwise wait forever for the
+            // result.
+            let result = catch_unwind(AssertUnwindSafe(|| run(&runner, job)));
+            runner.inbox.report(result.unwrap_or_else(Event::Panicked));
+        }
+    }
+
     fn run_sync(&self, job: SyncJob<Storage>) -> Event {
         Event::Synced(self.sync_with_retries(job))
     }
@@ -216,7 +229,12 @@ impl Runner {
     fn run_apply(&self, MachineJob { job, queries }: MachineJob) -> Event {
         if job.is_loan() {
             let machine = job.machine().expect("only a usable state is lent");
-            self.inbox.report(Event::Queried(run_queries(machine, queries)));
+
+            // Answer a single caller from here, one round sooner. The outbox would not batch it.
+            match <[_; 1]>::try_from(run_queries(machine, queries)) {
+                Ok([query]) => query.deliver(),
+                Err(queries) => self.inbox.report(Event::Queried(queries)),
+            }
             return Event::Applied(Box::new(job.run()));
         }
 
@@ -337,6 +355,19 @@ impl Runner {
     }
 }
 
+/// Starts a thread that runs the jobs of the returned queue, until that is dropped.
+fn spawn_thread(name: &str, priority: Priority) -> io::Result<Sender<Job>> {
+    let (worker, jobs) = channel::<Job>();
+
+    thread::Builder::new().name(name.into()).stack_size(STACK_BYTES).spawn(move || {
+        if priority == Priority::Low {
+            lower_priority();
+        }
+        jobs.into_iter().for_each(|job| job());
+    })?;
+    Ok(worker)
+}
+
 /// The function of a worker, with the moving average of its duration.
 struct Timed<F> {
     run: F,
@@ -382,9 +413,6 @@ pub(super) fn pause_removal() {
 /// The urgency of a worker's jobs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Priority {
-    /// The quick jobs become errands. A sync does not, because the driver could not send or receive
-    /// while the disk works.
-    Urgent,
     Normal,
     /// The priority of snapshots, which are less urgent than client requests.
     Low,

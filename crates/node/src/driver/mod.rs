@@ -502,14 +502,8 @@ impl Driver {
         // to the apply thread.
         self.serve_reads(reads, apply.as_ref());
         if let Some(job) = apply {
-            // A loan applies nothing. It only lends the state machine to the waiting queries.
-            let queries = if job.is_loan() { self.pending.take_queries() } else { Vec::new() };
-            self.workers.apply(MachineJob { job, queries });
+            self.submit(job);
         }
-
-        // If queries still wait, request a loan for them. If the replica can begin that loan at
-        // once, the next round must follow without waiting for an event.
-        let can_lend = self.pending.has_queries() && self.replica.request_loan();
 
         for job in checkpoint_jobs {
             self.workers.snapshot(job);
@@ -532,7 +526,20 @@ impl Driver {
         }
         self.finish_round(now, reads);
 
-        Ok(if more || can_lend { NextRound::Now } else { NextRound::Later })
+        // Begin a loan only after the status is published, because its job may answer a caller.
+        if self.pending.has_queries()
+            && let Some(loan) = self.replica.request_loan(now)
+        {
+            self.submit(loan);
+        }
+
+        Ok(if more { NextRound::Now } else { NextRound::Later })
+    }
+
+    fn submit(&mut self, job: ApplyJob<Storage, Machine>) {
+        // A loan applies nothing. It only lends the state machine to the waiting queries.
+        let queries = if job.is_loan() { self.pending.take_queries() } else { Vec::new() };
+        self.workers.apply(MachineJob { job, queries });
     }
 
     /// Releases the readers up to the ticket `released`, and runs the short queries.
@@ -786,7 +793,7 @@ fn thread_cpu_time() -> Duration {
 
 /// The time of the driver's next round.
 enum NextRound {
-    /// Immediately, because more entries are ready to apply, or queries are ready to run.
+    /// Immediately, because the state machine has more work.
     Now,
     /// After the next event or timeout.
     Later,

@@ -146,7 +146,8 @@ fn start_in_memory(
 
 /// Opens the driver, reports the outcome to `waiter`, and runs the event loop.
 fn run_thread(launch: Launch, waiter: StartWaiter, halt: watch::Sender<Option<Halted>>) {
-    let (relay, errands) = match Relay::start() {
+    let heartbeat_interval = launch.config.settings.timing.heartbeat_interval;
+    let (relay, errands) = match Relay::start(relay_tick(heartbeat_interval)) {
         Ok(started) => started,
         Err(error) => return respond(waiter, Err(io_error("cannot start a thread")(error))),
     };
@@ -167,6 +168,12 @@ fn run_thread(launch: Launch, waiter: StartWaiter, halt: watch::Sender<Option<Ha
             runtime.shutdown_background();
         }
     }
+}
+
+/// Returns a tick at which a slow errand hardly delays a heartbeat. It is no shorter than that
+/// requires, because each tick wakes a thread.
+fn relay_tick(heartbeat_interval: Duration) -> Duration {
+    (heartbeat_interval / 25).clamp(Duration::from_millis(1), Duration::from_millis(4))
 }
 
 /// Returns the reason why the task of a driver has ended.

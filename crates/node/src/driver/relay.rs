@@ -21,9 +21,6 @@ use tokio::task::yield_now;
 
 use super::STACK_BYTES;
 
-/// The interval at which the standby looks for a slow errand. It sleeps while there are no errands.
-const TICK: Duration = Duration::from_millis(1);
-
 /// A job that reports its own result.
 pub(super) type Job = Box<dyn FnOnce() + Send>;
 
@@ -55,6 +52,8 @@ pub(super) struct Relay<F, E> {
 struct Shared<F, E> {
     state: Mutex<State<F, E>>,
     wake: Condvar,
+    /// The interval at which the standby looks for a slow errand. It sleeps while there are none.
+    tick: Duration,
 }
 
 struct State<F, E> {
@@ -82,9 +81,9 @@ where
     E: FnOnce(F::Output) + Send + 'static,
 {
     /// Starts the second thread.
-    pub(super) fn start() -> io::Result<(Self, Errands)> {
+    pub(super) fn start(tick: Duration) -> io::Result<(Self, Errands)> {
         let state = State { baton: None, errand_count: 0, standby: Standby::Asleep };
-        let shared = Arc::new(Shared { state: Mutex::new(state), wake: Condvar::new() });
+        let shared = Arc::new(Shared { state: Mutex::new(state), wake: Condvar::new(), tick });
 
         let second = shared.clone();
         let thread = thread::Builder::new().name("quorate-driver".into()).stack_size(STACK_BYTES);
@@ -176,7 +175,7 @@ impl<F: Future + Unpin, E: FnOnce(F::Output)> Shared<F, E> {
                 Standby::Asleep | Standby::Busy => self.wake.wait(&mut state),
                 Standby::Watching => {
                     let errand_count = state.errand_count;
-                    let has_ticked = self.wake.wait_for(&mut state, TICK).timed_out();
+                    let has_ticked = self.wake.wait_for(&mut state, self.tick).timed_out();
                     let is_unchanged =
                         state.standby == Standby::Watching && state.errand_count == errand_count;
                     if !(has_ticked && is_unchanged) {
@@ -261,7 +260,7 @@ mod tests {
         let (sender, ended) = channel();
 
         let runtime = Builder::new_current_thread().build().unwrap();
-        let (relay, errands) = Relay::start().unwrap();
+        let (relay, errands) = Relay::start(Duration::from_millis(1)).unwrap();
         let task = runtime.spawn(driver(Jobs { errands, worker }, worker_id));
         thread::spawn(|| relay.run(runtime, task, move |result| sender.send(result).unwrap()));
 

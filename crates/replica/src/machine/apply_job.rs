@@ -135,6 +135,13 @@ impl<D: Disk, M: RawStateMachine> ApplyJob<D, M> {
         matches!(self.task, Task::Lend)
     }
 
+    /// Returns whether the job only applies cached entries, or runs queries. Any other job may read
+    /// the disk, or visit the whole state.
+    #[must_use]
+    pub fn is_routine(&self) -> bool {
+        matches!(self.task, Task::Apply(_) | Task::Lend)
+    }
+
     /// Returns whether the job is cheaper than passing it to another thread.
     pub(crate) fn is_short(&self) -> bool {
         self.is_short

@@ -9,7 +9,7 @@ use quorate_raft::{EntryId, Index, Instant};
 use crate::checkpoint::install::Install;
 use crate::error::Fatal;
 use crate::machine::RetainedCheckpoints;
-use crate::machine::apply_job::{Applied, ApplyDone, BackupRequest, Outcome, Task};
+use crate::machine::apply_job::{Applied, ApplyDone, ApplyJob, BackupRequest, Outcome, Task};
 use crate::marker;
 use crate::notice::Notice;
 use crate::replica::{Replica, context};
@@ -36,10 +36,12 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
     /// Requests a job that only [lends](crate::ApplyJob::is_loan) the state machine, so that the
     /// driver can run slow queries on another thread. Repeat the request until that job begins.
     ///
-    /// Returns whether the next poll begins the job.
-    pub fn request_loan(&mut self) -> bool {
+    /// Returns the job if the state machine is idle. Otherwise a later poll returns it.
+    pub fn request_loan(&mut self, now: Instant) -> Option<ApplyJob<D, M>> {
         self.machine.request_loan();
-        self.has_machine_work()
+
+        let can_begin = self.machine.is_idle() && !self.lacks_state();
+        can_begin.then(|| self.begin_job(now, Task::Lend))
     }
 
     /// Prepares a read of the applied entries in `range`, for a continuous backup. The read ends
@@ -86,18 +88,22 @@ impl<D: Disk, M: RawStateMachine> Replica<D, M> {
         }
         let Some(task) = self.next_task(now)? else { return Ok(()) };
 
-        self.machine.set_sole_member(!self.has_peers());
-        let retained = RetainedCheckpoints {
-            first_index: self.checkpoints.first_needed().index,
-            has_value_files: self.checkpoints.has_value_files(),
-        };
-        let job = self.machine.begin_job(now, task, self.proposer.own.awaited(), retained);
+        let job = self.begin_job(now, task);
         if is_blocking || job.is_short() {
             return self.apply_done(now, job.run());
         }
 
         self.effects.apply = Some(job);
         Ok(())
+    }
+
+    fn begin_job(&mut self, now: Instant, task: Task<D>) -> ApplyJob<D, M> {
+        self.machine.set_sole_member(!self.has_peers());
+        let retained = RetainedCheckpoints {
+            first_index: self.checkpoints.first_needed().index,
+            has_value_files: self.checkpoints.has_value_files(),
+        };
+        self.machine.begin_job(now, task, self.proposer.own.awaited(), retained)
     }
 
     /// Returns whether the state machine is idle although it has work.

@@ -21,6 +21,8 @@ pub(super) const DEPTH_MAX: u32 = 256;
 const NONE: u64 = 0;
 const UNIT: u64 = 1;
 
+const FNV_PRIME: u64 = 0x0100_0000_01b3;
+
 /// Returns whether serde sees two equal values, whatever the order of their elements.
 #[must_use]
 pub fn are_equivalent<T: Serialize>(one: &T, other: &T) -> bool {
@@ -286,6 +288,15 @@ struct Compound<'a> {
 impl Compound<'_> {
     #[inline]
     fn add<T: Serialize + ?Sized>(&mut self, key: impl Hash, value: &T) -> Result<(), Error> {
+        // Mix in the byte of an array with one step of FNV, because a key or an id has many.
+        if self.order == Order::Kept
+            && size_of_val(&key) == 0
+            && let Some(byte) = byte_lists::to_byte(value)
+        {
+            self.sum = (self.sum ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
+            return Ok(());
+        }
+
         let child = self.hasher.child(value)?;
         self.sum = match self.order {
             Order::Ignored => self.sum.wrapping_add(hash((key, child))),

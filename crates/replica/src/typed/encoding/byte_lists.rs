@@ -1,4 +1,4 @@
-//! The fast path for `Vec<u8>`, which serde passes byte by byte.
+//! The fast path for `Vec<u8>` and `[u8; N]`, which serde passes byte by byte.
 //!
 //! Stable Rust has no specialization, so these functions compare the ids of types. The compiler
 //! knows each result, and keeps only one path.
@@ -42,6 +42,13 @@ pub(in crate::typed) fn fold<T>(
     sum
 }
 
+/// Returns `element` if it is a `u8`.
+#[inline]
+pub(in crate::typed) fn to_byte<T: Serialize + ?Sized>(element: &T) -> Option<u8> {
+    (typeid::of::<T>() == typeid::of::<u8>()).then(|| as_byte(element))
+}
+
+#[inline]
 fn as_byte(element: impl Serialize) -> u8 {
     element.serialize(OnlyByte).expect("the elements are bytes")
 }

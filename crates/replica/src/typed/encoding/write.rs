@@ -7,10 +7,11 @@
 //! | value | encoding |
 //! |---|---|
 //! | `Some` of a value that is written as nil, such as `Some(None)` | [`MARK`], and the value |
-//! | a list of `u8` | the extension [`BYTE_LIST`] |
+//! | a list of `u8`, or a long array of them | the extension [`BYTE_LIST`] |
 //! | an integer beyond 64 bits | the extension [`U128`] or [`I128`], big-endian |
 
 use std::hint::select_unpredictable;
+use std::ops::Range;
 
 use rmp::Marker;
 use rmp::encode::{
@@ -29,6 +30,9 @@ pub(super) const I128: i8 = 2;
 
 /// The largest number that is its own marker.
 pub(super) const FIX_POS_MAX: u8 = 0x7f;
+
+/// The length from which an array of bytes is a [`BYTE_LIST`]. Shorter ones are mostly tuples.
+const BYTE_ARRAY_MIN: usize = 8;
 
 type Name = &'static str;
 
@@ -78,7 +82,7 @@ impl<'a> Serializer for Writer<'a> {
     type Ok = ();
     type Error = Error;
     type SerializeSeq = Elements<'a>;
-    type SerializeTuple = Elements<'a>;
+    type SerializeTuple = Tuple<'a>;
     type SerializeTupleStruct = Elements<'a>;
     type SerializeTupleVariant = Elements<'a>;
     type SerializeMap = Elements<'a>;
@@ -206,13 +210,20 @@ impl<'a> Serializer for Writer<'a> {
     }
 
     #[inline]
-    fn serialize_tuple(self, length: usize) -> Result<Elements<'a>, Error> {
-        self.serialize_seq(Some(length))
+    fn serialize_tuple(self, length: usize) -> Result<Tuple<'a>, Error> {
+        let start = self.out.len();
+        if length < BYTE_ARRAY_MIN {
+            return Ok(Tuple { elements: self.serialize_seq(Some(length))?, bytes: None });
+        }
+
+        written(write_ext_meta(self.out, checked_length(length)?, BYTE_LIST))?;
+        let bytes = ByteArray { header: start..self.out.len(), length };
+        Ok(Tuple { elements: self.elements(Some(length)), bytes: Some(bytes) })
     }
 
     #[inline]
     fn serialize_tuple_struct(self, _: Name, length: usize) -> Result<Elements<'a>, Error> {
-        self.serialize_tuple(length)
+        self.serialize_seq(Some(length))
     }
 
     #[inline]
@@ -223,7 +234,7 @@ impl<'a> Serializer for Writer<'a> {
         variant: Name,
         length: usize,
     ) -> Result<Elements<'a>, Error> {
-        self.variant(variant)?.serialize_tuple(length)
+        self.variant(variant)?.serialize_seq(Some(length))
     }
 
     #[inline]
@@ -274,6 +285,55 @@ impl Elements<'_> {
     }
 }
 
+/// The elements of a tuple or an array, which serde does not tell apart.
+struct Tuple<'a> {
+    elements: Elements<'a>,
+    /// The extension that holds the elements, as long as all of them are bytes.
+    bytes: Option<ByteArray>,
+}
+
+struct ByteArray {
+    header: Range<usize>,
+    length: usize,
+}
+
+impl Tuple<'_> {
+    /// Replaces the extension with a list of the same elements.
+    fn rewrite_as_list(&mut self, ByteArray { header, length }: ByteArray) -> Result<(), Error> {
+        let out = &mut *self.elements.out;
+        let bytes = out.split_off(header.end);
+        out.truncate(header.start);
+
+        let mut list = Writer { out }.serialize_seq(Some(length))?;
+        bytes.iter().try_for_each(|byte| list.add(byte))
+    }
+}
+
+impl ser::SerializeTuple for Tuple<'_> {
+    type Ok = ();
+    type Error = Error;
+
+    #[inline]
+    fn serialize_element<T: Serialize + ?Sized>(&mut self, value: &T) -> Result<(), Error> {
+        if self.bytes.is_some()
+            && let Some(byte) = byte_lists::to_byte(value)
+        {
+            self.elements.out.push(byte);
+            return Ok(());
+        }
+
+        if let Some(bytes) = self.bytes.take() {
+            self.rewrite_as_list(bytes)?;
+        }
+        self.elements.add(value)
+    }
+
+    #[inline]
+    fn end(self) -> Result<(), Error> {
+        self.elements.finish()
+    }
+}
+
 /// Implements the traits for compound values, whose methods receive a value and maybe its name.
 macro_rules! compounds {
     ($($kind:ident: $method:ident($($name:ident)?);)*) => {$(
@@ -300,7 +360,6 @@ macro_rules! compounds {
 
 compounds! {
     SerializeSeq: serialize_element();
-    SerializeTuple: serialize_element();
     SerializeTupleStruct: serialize_field();
     SerializeTupleVariant: serialize_field();
     SerializeStruct: serialize_field(name);
