@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use futures_util::{Stream, stream};
+use futures_util::future::BoxFuture;
+use futures_util::stream::FuturesUnordered;
+use futures_util::{FutureExt, Stream, StreamExt, stream};
 use hyper_util::client::legacy::connect::HttpConnector;
 use prost::Message;
 use quorate_net::{Url, is_tls_url};
@@ -159,14 +161,14 @@ impl Link {
         let data = streams.data.requests.channel.clone();
         let offer = |channel, class| self.offer_tunnels(&url, channel, class);
 
-        // Pass messages, and keep offering tunnels meanwhile. The messages are polled first. The
-        // offers never finish, and are dropped when a stream ends.
-        let ended = tokio::select! {
-            biased;
-            ended = self.serve(streams, Some(url.clone())) => ended,
-            never = offer(control, ConnectionClass::Control) => match never {},
-            never = offer(data, ConnectionClass::Data) => match never {},
-        };
+        // Pass messages, and keep offering tunnels meanwhile. The offers never finish, and are
+        // dropped when a stream ends.
+        let ended = first_to_end([
+            self.serve(streams, Some(url.clone())).boxed(),
+            offer(control, ConnectionClass::Control).map(|never| match never {}).boxed(),
+            offer(data, ConnectionClass::Data).map(|never| match never {}).boxed(),
+        ])
+        .await;
 
         // If a TLS failure has ended either connection, it is reported instead of the call's error.
         let ended = dials.control.explain(dials.data.explain(ended));
@@ -441,10 +443,8 @@ impl Link {
         *self.state.outbound.lock() = Some(Outbound { peer, url, requests });
         self.sink.push(PeerEvent::Connected(peer, control.replies.greeting));
 
-        let ended = tokio::select! {
-            ended = self.receive_all(control.replies) => ended,
-            ended = self.receive_all(data.replies) => ended,
-        };
+        let receivers = [control.replies, data.replies].map(|replies| self.receivers(replies));
+        let ended = first_to_end(receivers.into_iter().flatten()).await;
 
         *self.state.outbound.lock() = None;
         self.state.disconnects.increment();
@@ -494,13 +494,13 @@ impl Link {
         Ok(Streams { requests, replies })
     }
 
-    /// Receives the replies of one connection until one of its streams ends.
-    async fn receive_all(&self, replies: Replies) -> Status {
-        tokio::select! {
-            ended = self.receive(replies.from, replies.appends) => ended,
-            ended = self.receive(replies.from, replies.votes) => ended,
-            ended = self.receive(replies.from, replies.forwards) => ended,
-        }
+    /// Returns the futures that receive the replies of one connection, one for each stream.
+    fn receivers(&self, replies: Replies) -> [BoxFuture<'_, Status>; 3] {
+        [
+            self.receive(replies.from, replies.appends).boxed(),
+            self.receive(replies.from, replies.votes).boxed(),
+            self.receive(replies.from, replies.forwards).boxed(),
+        ]
     }
 
     /// Passes the replies of one stream to the driver, and returns the reason why the stream ended.
@@ -557,6 +557,11 @@ impl Link {
         }
         request
     }
+}
+
+/// Returns the first result. Unlike `select!`, this polls only the future that a message has woken.
+async fn first_to_end<'a>(futures: impl IntoIterator<Item = BoxFuture<'a, Status>>) -> Status {
+    FuturesUnordered::from_iter(futures).next().await.expect("a connection has streams")
 }
 
 /// Returns the endpoint of a connection for small messages.
