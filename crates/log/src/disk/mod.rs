@@ -17,6 +17,7 @@ mod reclaim;
 
 use std::fmt::Debug;
 use std::io;
+use std::ops::Range;
 
 /// A directory of files. Clones refer to the same directory.
 pub trait Disk: Clone + Debug + Send + Sync + 'static {
@@ -79,6 +80,9 @@ pub trait DiskFile: Debug + Send + Sync + 'static {
 
     /// Makes the content and the length durable.
     fn sync_data(&self) -> io::Result<()>;
+
+    /// Lets the page cache drop a durable range, which is unlikely to be read. It is only a hint.
+    fn evict(&self, _range: Range<u64>) {}
 }
 
 impl DiskFile for Box<dyn DiskFile> {
@@ -104,5 +108,9 @@ impl DiskFile for Box<dyn DiskFile> {
 
     fn sync_data(&self) -> io::Result<()> {
         (**self).sync_data()
+    }
+
+    fn evict(&self, range: Range<u64>) {
+        (**self).evict(range);
     }
 }

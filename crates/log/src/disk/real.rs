@@ -237,6 +237,16 @@ impl DiskFile for RealFile {
         // On macOS, the standard library uses `F_FULLFSYNC`. An `fsync` would not reach the disk.
         self.file.sync_data()
     }
+
+    #[cfg(target_os = "linux")]
+    fn evict(&self, range: std::ops::Range<u64>) {
+        use rustix::fs::{Advice, fadvise};
+
+        // A length of 0 would mean the rest of the file.
+        if let Some(length) = std::num::NonZero::new(range.end - range.start) {
+            fadvise(&self.file, range.start, Some(length), Advice::DontNeed).ok();
+        }
+    }
 }
 
 impl RealFile {

@@ -6,9 +6,9 @@
 //! **Invariants.** The log assigns positions in advance. A job that is retried after a full disk
 //! therefore writes the same bytes to the same positions. A failed sync is never retried.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::{io, mem};
 
 use bytes::Bytes;
 
@@ -120,6 +120,8 @@ struct Segment<F> {
     allocated: u64,
     /// The end of the range prefilled with zeros.
     zeroed: u64,
+    /// The end of the range that was considered for an eviction from the page cache.
+    evicted: u64,
 }
 
 /// The consecutive bytes that a job writes into one segment.
@@ -253,6 +255,8 @@ impl<D: Disk> Writer<D> {
             result => result?,
         }
 
+        self.maybe_evict(marker.position.offset());
+
         // Update the durable file length only after everything has succeeded. Each record header
         // contains this length, so after an earlier update, a retry of this job would write
         // different bytes.
@@ -332,7 +336,7 @@ impl<D: Disk> Writer<D> {
         self.has_new_names = true;
         let file = self.disk.create(&name).map_err(|error| self.write_error(&name, error))?;
         let allocated = file.length().map_err(|error| self.fatal_error(&name, error))?;
-        Ok(Segment { number, file, allocated, zeroed: 0 })
+        Ok(Segment { number, file, allocated, zeroed: 0, evicted: 0 })
     }
 
     /// Preallocates the current segment up to `end`, and further ahead if possible.
@@ -455,6 +459,20 @@ impl<D: Disk> Writer<D> {
         result.map_err(|error| self.write_error(&name, error))
     }
 
+    /// Evicts the durable records before `end` from the page cache, while the log grows fast.
+    ///
+    /// The kernel then reuses the same few pages. Fresh ones can cost a third of a member's
+    /// processor time. A slow log stays cached, for a restart and for a peer that catches up.
+    fn maybe_evict(&mut self, end: u64) {
+        let segment = self.current.as_mut().expect("a segment is open");
+        let end = end / EVICTION_BYTES * EVICTION_BYTES;
+        let range = mem::replace(&mut segment.evicted, end)..end;
+
+        if EVICTED_CHUNK_BYTES_MIN <= self.chunk_bytes && !range.is_empty() {
+            segment.file.evict(range);
+        }
+    }
+
     fn mark(&self, marker: RecordHeader) -> Result<(), WriteError> {
         let current = self.current.as_ref().expect("a segment is open");
         assert_eq!(current.number, marker.position.segment(), "the marker must be at the tail");
@@ -531,3 +549,9 @@ pub(crate) static ZEROS: [u8; 4 << 10] = [0; 4 << 10];
 /// The largest average chunk that is followed by zeros. Zeros double the bytes written, which is
 /// worthwhile only while the log grows slowly.
 const ZEROED_CHUNK_BYTES_MAX: u64 = 2 << 10;
+
+/// The smallest average chunk with which records are evicted from the page cache.
+const EVICTED_CHUNK_BYTES_MIN: u64 = 32 << 10;
+
+/// The unit of an eviction. Linux drops only whole folios, and the largest ones have this size.
+const EVICTION_BYTES: u64 = 2 << 20;
