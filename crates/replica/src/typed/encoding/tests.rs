@@ -79,7 +79,7 @@ struct Fields {
     nested_option: Option<Option<Option<u8>>>,
     blob: Bytes,
     vector: Option<Vec<u8>>,
-    array: [u8; 3],
+    arrays: Arrays,
     set: HashSet<u8>,
     by_tuple: BTreeMap<(u8, String), Step>,
     by_number: HashMap<i32, f32>,
@@ -87,6 +87,9 @@ struct Fields {
     #[serde(default, skip_serializing_if = "String::is_empty")]
     note: String,
 }
+
+/// Arrays and tuples that are short, have only bytes, begin with bytes, or have none.
+type Arrays = ([u8; 3], [u8; 16], (u8, u8, bool, u8, u8, u8, u8, u8), [u16; 8]);
 
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 enum Shape {
@@ -153,7 +156,7 @@ fn fields() -> impl Strategy<Value = Fields> {
         bytes().prop_map(|bytes| Cell::Blob(bytes.into())),
     ];
 
-    let scalars = any::<(IpAddr, Option<Option<Option<u8>>>, [u8; 3], String)>();
+    let scalars = any::<(IpAddr, Option<Option<Option<u8>>>, Arrays, String)>();
     let values = (option::of(json()), bytes(), option::of(bytes()), vec(cell, 0..3));
     let collections = (
         hash_set(any::<u8>(), 0..20),
@@ -162,7 +165,7 @@ fn fields() -> impl Strategy<Value = Fields> {
     );
 
     (scalars, values, collections).prop_map(|(scalars, values, collections)| {
-        let (address, nested_option, array, note) = scalars;
+        let (address, nested_option, arrays, note) = scalars;
         let (json, blob, vector, cells) = values;
         let (set, by_tuple, by_number) = collections;
         let blob = blob.into();
@@ -172,7 +175,7 @@ fn fields() -> impl Strategy<Value = Fields> {
             nested_option,
             blob,
             vector,
-            array,
+            arrays,
             set,
             by_tuple,
             by_number,
@@ -243,6 +246,24 @@ fn a_vector_of_bytes_is_as_small_as_a_blob_and_either_reads_the_other() {
     assert_eq!(of_vector.len(), of_blob.len() + 1);
     assert_eq!(decoded(&of_vector), Ok(blob));
     assert_eq!(decoded(&of_blob), Ok(vector));
+}
+
+#[test]
+fn an_array_of_bytes_has_the_encoding_of_a_vector() {
+    let array = [200_u8; 16];
+
+    assert_eq!(encoded(&array, Format::V0_6), encoded(&array.to_vec(), Format::V0_6));
+}
+
+#[test]
+fn the_fingerprint_of_an_array_covers_each_byte_and_its_place() {
+    let arrays = (0..16).flat_map(|place| {
+        [1, 128]
+            .map(|byte| std::array::from_fn::<u8, 16, _>(|at| if at == place { byte } else { 0 }))
+    });
+    let hashes = BTreeSet::from_iter(arrays.map(|array| Fingerprint::of(&array).unwrap().hash));
+
+    assert_eq!(hashes.len(), 32);
 }
 
 #[test]
