@@ -12,6 +12,8 @@ from contestants import Contestant
 type Figures = dict[str, float]
 
 WARM_MS = 400
+# The rows that fill the log run this many times as long, so that they include several snapshots.
+LONG_FACTOR = 4
 # quorate's default. The peers count commands, so each gets the number that has this size.
 SNAPSHOT_BYTES = 64 << 20
 ENTRY_OVERHEAD_BYTES = 64
@@ -33,9 +35,11 @@ class Row:
     def run(self, cluster: Cluster, seconds: float) -> Figures:
         raise NotImplementedError
 
-    def pace(self, cluster: Cluster, leader: Member, rate: int, seconds: float) -> Figures:
+    def pace(
+        self, cluster: Cluster, leader: Member, rate: int, seconds: float, warm_ms: int = 0
+    ) -> Figures:
         """Writes at a fixed rate from now on, and returns the p99.9."""
-        leader.ask("pace", rate, self.keys, self.value_bytes, 0, round(seconds * 1000))
+        leader.ask("pace", rate, self.keys, self.value_bytes, warm_ms, round(seconds * 1000))
         leader.hear()
         answered, *_, p999 = leader.hear().split()
 
@@ -51,6 +55,10 @@ class Throughput(Row):
     callers: int
     at_follower: bool = False
 
+    @property
+    def fills_log(self) -> bool:
+        return self.verb == "write" and (self.callers >= 1024 or self.value_bytes >= 100_000)
+
     def suits(self, contestant: Contestant) -> bool:
         return not self.at_follower or self.verb in contestant.follower_verbs
 
@@ -59,7 +67,7 @@ class Throughput(Row):
         member = cluster.follower() if self.at_follower else leader
         cluster.fill(leader, self.keys if self.verb == "read" else 1, self.value_bytes)
 
-        duration_ms = round(seconds * 1000)
+        duration_ms = round(seconds * 1000 * (LONG_FACTOR if self.fills_log else 1))
         member.ask(self.verb, self.callers, self.keys, self.value_bytes, WARM_MS, duration_ms)
         began, cpu, busy = time.monotonic(), cluster.cpu_seconds(), busy_seconds()
         member.hear()
@@ -142,7 +150,8 @@ class SlowDisk(Row):
         cluster.fill(leader, 1, self.value_bytes)
 
         with leader.traced(cluster.data / "syncs", delay_ms=50):
-            figures = self.pace(cluster, leader, 1_000, seconds)
+            # strace stops each thread while it attaches.
+            figures = self.pace(cluster, leader, 1_000, seconds, WARM_MS)
         cluster.check()
         return figures
 

@@ -54,7 +54,7 @@ def parse_options() -> Options:
     )
     add = parser.add_argument
     add("--rounds", type=int, default=5, help="default: 5; 0 only builds")
-    add("--seconds", type=float, default=3, help="the length of one measurement; default: 3")
+    add("--seconds", type=float, default=3, help="the length of a short measurement; default: 3")
     add("--members", type=int, default=3, choices=[3, 5], help="default: 3")
     add("--only", nargs="+", choices=CONTESTANTS, default=list(CONTESTANTS), help="default: all")
     add("--rows", nargs="+", choices=ROWS, default=list(ROWS), metavar="ROW", help=" ".join(ROWS))
