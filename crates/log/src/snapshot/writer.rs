@@ -21,6 +21,9 @@ use crate::snapshot::reader::SnapshotFile;
 /// all unsynced snapshot data. Frequent syncs keep that delay short for clients.
 pub(crate) const SYNC_BYTES: u64 = 1024 * 1024;
 
+/// The number of bytes between the syncs of a writer that [hurries](SnapshotWriter::hurry).
+const HURRIED_SYNC_BYTES: u64 = 16 * SYNC_BYTES;
+
 /// A writer for a snapshot file. Write the body through [`Write`], then call
 /// [`SnapshotWriter::finish`]. Dropping the writer discards the snapshot.
 ///
@@ -45,6 +48,7 @@ pub struct SnapshotWriter<D: Disk> {
     /// The number of durable bytes.
     synced: u64,
     has_failed_sync: bool,
+    is_hurried: bool,
     /// True once the file has its final name.
     is_renamed: bool,
 }
@@ -89,12 +93,19 @@ impl<D: Disk> SnapshotWriter<D> {
             end: 0,
             synced: 0,
             has_failed_sync: false,
+            is_hurried: false,
             is_renamed: false,
         };
 
         // If this write fails, dropping the writer removes the file.
         writer.put(&[&bytes[..], meta].concat())?;
         Ok(writer)
+    }
+
+    /// Syncs less often, for a file that the next snapshot will soon replace. On a busy disk, each
+    /// sync waits for the log's writes. The file does not stay in the page cache.
+    pub const fn hurry(&mut self) {
+        self.is_hurried = true;
     }
 
     /// Syncs the snapshot and renames it to its final name. Replaces any snapshot that ends at the
@@ -144,7 +155,8 @@ impl<D: Disk> SnapshotWriter<D> {
         self.chunks += 1;
         self.crc = crc;
 
-        if SYNC_BYTES <= self.end - self.synced {
+        let sync_bytes = if self.is_hurried { HURRIED_SYNC_BYTES } else { SYNC_BYTES };
+        if sync_bytes <= self.end - self.synced {
             self.sync()?;
         }
         Ok(())
@@ -154,6 +166,10 @@ impl<D: Disk> SnapshotWriter<D> {
         let synced = self.file.sync_data();
         self.has_failed_sync = synced.is_err();
         synced.map_err(|error| SnapshotError::io(&self.path, 0, error))?;
+
+        if self.is_hurried {
+            self.file.evict(self.synced..self.end);
+        }
         self.synced = self.end;
         Ok(())
     }

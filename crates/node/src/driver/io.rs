@@ -83,7 +83,7 @@ impl Workers {
             log_writes: runner.spawn("quorate-disk", Priority::Normal, Runner::run_sync)?,
             apply: runner.spawn_for_machine()?,
             log_reads: runner.spawn("quorate-read", Priority::Normal, Runner::run_read)?,
-            checkpoints: runner.spawn("quorate-snapshot", Priority::Low, Runner::run_snapshot)?,
+            checkpoints: runner.spawn_for_checkpoints()?,
             transfers: runner.spawn("quorate-snapio", Priority::Low, Runner::run_snapshot)?,
             is_stopping,
             in_flight: 0,
@@ -208,6 +208,18 @@ impl Runner {
             } else {
                 worker.send(job).ok();
             }
+        }))
+    }
+
+    /// Starts the worker for checkpoints. It has two threads, because an unprivileged thread cannot
+    /// raise its priority again.
+    fn spawn_for_checkpoints(self: &Arc<Self>) -> io::Result<Worker<CheckpointJob<Storage>>> {
+        let relaxed = self.spawn("quorate-snapshot", Priority::Low, Self::run_snapshot)?;
+        let urgent = self.spawn("quorate-snapshot", Priority::Normal, Self::run_snapshot)?;
+
+        Ok(Box::new(move |job| {
+            let is_urgent = matches!(&job, CheckpointJob::Write(write) if write.is_urgent);
+            if is_urgent { urgent(job) } else { relaxed(job) }
         }))
     }
 

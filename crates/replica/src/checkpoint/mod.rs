@@ -349,7 +349,9 @@ impl<D: Disk> Checkpoints<D> {
             values: previous.map(|previous| previous.values.clone()).unwrap_or_default(),
         };
 
-        CheckpointJob::Write(Box::new(CheckpointWrite::new(checkpoint, destination)))
+        let mut write = CheckpointWrite::new(checkpoint, destination);
+        write.is_urgent = self.schedule.is_urgent();
+        CheckpointJob::Write(Box::new(write))
     }
 
     /// Returns whether the state machine lacks the value files of the newest checkpoint.
@@ -513,6 +515,8 @@ impl<D: Disk> Checkpoints<D> {
         outbox: &mut Outbox,
     ) -> Option<CheckpointEffect> {
         let Writing { cut, .. } = self.writing.take().expect("a snapshot is being written");
+        self.schedule.on_written();
+
         let checkpoint = match written {
             Ok(written) => written.report(outbox),
             Err(error) => {

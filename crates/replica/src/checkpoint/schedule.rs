@@ -102,6 +102,8 @@ pub(super) struct Schedule {
     samples: VecDeque<(Index, u64)>,
     /// True from a failed checkpoint until the next one begins.
     has_failed: bool,
+    /// True if much of an interval has passed while the last snapshot was written.
+    is_urgent: bool,
 }
 
 impl Schedule {
@@ -117,6 +119,7 @@ impl Schedule {
             age: Age::NoEntry,
             samples: VecDeque::new(),
             has_failed: false,
+            is_urgent: false,
         }
     }
 
@@ -180,6 +183,18 @@ impl Schedule {
 
     pub(super) fn is_due(&self) -> bool {
         self.has_reached(1) || self.age == Age::Old
+    }
+
+    /// Returns whether snapshots hardly keep up with the log.
+    pub(super) fn is_urgent(&self) -> bool {
+        self.is_urgent
+    }
+
+    /// Records the end of a snapshot's write.
+    pub(super) fn on_written(&mut self) {
+        // A quarter is low enough that an urgent snapshot, which is quicker, still reaches it under
+        // the same load. Otherwise every second snapshot would fall behind again.
+        self.is_urgent = self.bytes_max() / 4 <= self.applied_bytes - self.taken_bytes;
     }
 
     /// Returns whether a restart would replay a long log.
@@ -267,14 +282,18 @@ impl Schedule {
     /// Returns whether the bytes or the work since the latest snapshot reach an interval divided by
     /// `divisor`.
     fn has_reached(&self, divisor: u32) -> bool {
-        // Lengthen the interval with the size of chain 0, so that a long history has few deltas and
-        // needs no merges. Ignore the other chains, so that their size never lengthens the replay
-        // after a crash.
-        let bytes_max = self.interval().max(self.newest.first_chain / HISTORY_DIVISOR);
         let time_max = self.scaled(self.policy.apply_time);
 
         let bytes = self.applied_bytes - self.taken_bytes;
-        bytes_max / u64::from(divisor) <= bytes || time_max / divisor <= self.apply_time
+        self.bytes_max() / u64::from(divisor) <= bytes || time_max / divisor <= self.apply_time
+    }
+
+    /// Returns the bytes of entries after which a snapshot is due.
+    fn bytes_max(&self) -> u64 {
+        // Lengthen the interval with the size of chain 0, so that a long history has few deltas and
+        // needs no merges. Ignore the other chains, so that their size never lengthens the replay
+        // after a crash.
+        self.interval().max(self.newest.first_chain / HISTORY_DIVISOR)
     }
 }
 
@@ -322,5 +341,19 @@ mod tests {
 
         schedule.on_taken();
         assert!(!schedule.is_due(), "it was taken");
+    }
+
+    #[test]
+    fn a_snapshot_is_urgent_if_a_quarter_of_an_interval_has_passed_during_the_last_one() {
+        let mut schedule = applied(0);
+        assert!(!schedule.is_urgent());
+
+        for (index, bytes, is_urgent) in [(101, 250, true), (102, 5000, true), (103, 249, false)] {
+            schedule.on_taken();
+            schedule.on_applied(Index::new(index), bytes);
+            schedule.on_written();
+
+            assert_eq!(schedule.is_urgent(), is_urgent, "after {bytes} bytes");
+        }
     }
 }

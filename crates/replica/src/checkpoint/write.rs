@@ -18,7 +18,6 @@ use quorate_log::{Disk, FileId, Identity, SnapshotError, SnapshotWriter};
 use quorate_raft::{EntryId, Term};
 
 use crate::checkpoint::compression::Compressor;
-use crate::checkpoint::job::write;
 use crate::checkpoint::meta::Meta;
 use crate::checkpoint::schedule::SnapshotPolicy;
 use crate::checkpoint::stored::{Chains, Delta, Deltas, StoredCheckpoint};
@@ -33,6 +32,9 @@ use crate::state_machine::{
 pub struct CheckpointWrite<D: Disk> {
     /// The function that writes the body of the snapshot file, in one step.
     pub head: WriteSnapshot,
+    /// True if checkpoints hardly keep up with the log. This one must not give way to requests, or
+    /// the log would keep growing on a busy host.
+    pub is_urgent: bool,
     disk: D,
     identity: Identity,
     policy: SnapshotPolicy,
@@ -177,6 +179,7 @@ impl<D: Disk> CheckpointWrite<D> {
 
         Self {
             head,
+            is_urgent: false,
             disk: to.disk,
             identity: to.identity,
             policy: to.policy,
@@ -428,8 +431,14 @@ impl<D: Disk> CheckpointWrite<D> {
 
         let is_local = self.meta.is_local;
         let meta = Meta { deltas, ..self.meta }.encode();
-        let file =
-            Arc::new(write(&self.disk, self.identity, self.last_included, &meta, self.head)?);
+        let mut writer =
+            SnapshotWriter::create(&self.disk, self.identity, self.last_included, &meta)?;
+        if self.is_urgent {
+            writer.hurry();
+        }
+        (self.head)(&mut writer)?;
+
+        let file = Arc::new(writer.finish()?);
         let checkpoint =
             StoredCheckpoint { file, chains: self.finished, values: self.values, is_local };
         Ok(Written { checkpoint, damage: self.damage, rewrite_error: self.rewrite_error })
