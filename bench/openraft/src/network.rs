@@ -23,7 +23,7 @@ use tokio_util::codec::{Framed, LengthDelimitedCodec};
 use crate::{C, Raft, setting};
 
 /// The appends that may wait for their replies. A small limit makes the batches larger.
-static IN_FLIGHT_MAX: LazyLock<u64> = LazyLock::new(|| setting("OPENRAFT_IN_FLIGHT", 2));
+static IN_FLIGHT_MAX: LazyLock<u64> = LazyLock::new(|| setting("OPENRAFT_IN_FLIGHT", 1));
 
 #[derive(Serialize, Deserialize)]
 enum Call {
