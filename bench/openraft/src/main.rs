@@ -64,6 +64,12 @@ impl bench_load::Member for Member {
     }
 
     async fn leader(&self) -> u64 {
+        // A new leader refuses writes until a quorum has answered it.
+        if self.raft.is_leader()
+            && self.raft.ensure_linearizable(ReadPolicy::ReadIndex).await.is_err()
+        {
+            return 0;
+        }
         self.raft.current_leader().await.unwrap_or(0)
     }
 
