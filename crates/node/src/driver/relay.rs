@@ -52,7 +52,7 @@ pub(super) struct Relay<F, E> {
 struct Shared<F, E> {
     state: Mutex<State<F, E>>,
     wake: Condvar,
-    /// The interval at which the standby looks for a slow errand. It sleeps while there are none.
+    /// The interval at which the standby looks for a slow errand. Without errands, it sleeps.
     tick: Duration,
 }
 

@@ -285,7 +285,7 @@ impl Elements<'_> {
     }
 }
 
-/// The elements of a tuple or an array, which serde does not tell apart.
+/// The elements of a tuple or an array, which look the same to a serializer.
 struct Tuple<'a> {
     elements: Elements<'a>,
     /// The extension that holds the elements, as long as all of them are bytes.
